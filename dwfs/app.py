@@ -5,6 +5,7 @@ and made durable, the session closed, the mount point free. A bug ends the proce
 the mount point dead (ENOTCONN): programs that go on must not find the folder beneath instead.
 """
 
+import gc
 import logging
 import os
 import signal
@@ -178,6 +179,7 @@ async def run(
         DwError: it cannot be mounted.
     """
     engine = build(mountpoint, volume, options)
+    gc.freeze()  # what is there by now stays: the collector need not look at all of it time and again
     async with trio.open_nursery() as nursery:
         welcome: Welcome = await nursery.start(engine.client.run)
         await nursery.start(engine.flusher.run)

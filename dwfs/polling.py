@@ -4,9 +4,14 @@ pyfuse3's loop parks before every request. The loop looks `_wait_fuse_readable` 
 time, so that function can be replaced; a test sees that this is still so, and without it the mount
 works as pyfuse3 made it.
 
+pyfuse3 starts another worker for each request that it reads while none is in its own wait, up to 99. So one worker
+attends to the kernel and the others stand by (Leader/Followers: Schmidt et al., 2000). Who takes a request makes one of
+them runnable: that one attends if the handler has to wait, and costs nothing until then. The last to stand by is the
+first to be called, for a worker keeps a buffer of 1 MiB once it has read a request.
+
 Rules: nothing else may starve: the wait ends when the daemon's socket has something, and after
 RUN_S_MAX without a checkpoint there is one. Whoever says "readable" has looked just before, for
-several tasks wait and another may have taken the request: reading then would block the process.
+the kernel takes back the request of a process that is killed: reading then would block this one.
 """
 
 import os
@@ -19,7 +24,7 @@ import pyfuse3
 import trio
 
 from dwfs.cache.spinning import SpinPolicy
-from dwfs.watch import Watch
+from dwfs.watch import KERNEL, Ready, Watch
 
 RUN_S_MAX: Final = 0.0025  # without a checkpoint
 FUNCTION: Final = "_wait_fuse_readable"
@@ -34,23 +39,42 @@ class RequestWait:
         self._watch = watch
         self._policy = policy
         self._checkpoint_at = 0.0
+        self._is_attended = False
+        self._standing_by: list[trio.Event] = []
+        self._called = 0  # of those who stood by, and has not run yet: one at most
 
     async def wait(self) -> bool:
         """True when a request can be read, False when the loop is to end."""
-        if time.perf_counter() > self._checkpoint_at:
-            await trio.lowlevel.checkpoint()
-            self._checkpoint_at = time.perf_counter() + RUN_S_MAX
-        ready = self._watch.wait_busily(self._policy)
-        if ready is None:
-            # Whoever can run goes first: what the kernel waits for may be about to leave, as the bytes of an fsync.
-            # In the first turn we may come before them, in the second all have been.
-            await trio.lowlevel.checkpoint()
-            await trio.lowlevel.checkpoint()
-            ready = self._watch.wait_asleep(self._policy)
-            self._checkpoint_at = time.perf_counter() + RUN_S_MAX
-        if ready.kernel and not ready.daemon:
-            return True
-        return await self._wait_parked()
+        while self._is_attended:
+            await self._stand_by()
+        self._is_attended = True
+        try:
+            if time.perf_counter() > self._checkpoint_at:
+                await self._give_way()
+            ready = self._watch.wait_busily(self._policy) or await self._wait_asleep()
+            return ready is KERNEL or await self._wait_parked()
+        finally:
+            self._is_attended = False
+            if not self._called and self._standing_by:
+                self._called += 1
+                self._standing_by.pop().set()
+
+    async def _stand_by(self) -> None:
+        call = trio.Event()
+        self._standing_by.append(call)
+        await call.wait()
+        self._called -= 1
+
+    async def _give_way(self) -> None:
+        await trio.lowlevel.checkpoint()
+        self._checkpoint_at = time.perf_counter() + RUN_S_MAX
+
+    async def _wait_asleep(self) -> Ready:
+        # Whoever can run goes first: what the kernel waits for may be about to leave, as the bytes of an fsync.
+        # In the first turn we may come before them, in the second all have been.
+        await self._give_way()
+        await self._give_way()
+        return self._watch.wait_asleep(self._policy)
 
     async def _wait_parked(self) -> bool:
         while await self._park():

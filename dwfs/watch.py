@@ -26,6 +26,9 @@ class Ready:
 
 
 NOTHING: Final = Ready(kernel=False, daemon=False)
+KERNEL: Final = Ready(kernel=True, daemon=False)
+_DAEMON: Final = Ready(kernel=False, daemon=True)
+_BOTH: Final = Ready(kernel=True, daemon=True)
 
 
 class Watch:
@@ -54,8 +57,9 @@ class Watch:
         found = self._poll.poll(timeout_ms)
         if not found:
             return NOTHING
-        descriptors = [descriptor for descriptor, _ in found]
-        return Ready(kernel=self._kernel in descriptors, daemon=self._daemon in descriptors)
+        if len(found) > 1:
+            return _BOTH
+        return KERNEL if found[0][0] == self._kernel else _DAEMON
 
     def wait(self, policy: SpinPolicy) -> Ready:
         """What comes next, if the policy thinks that it comes soon; nothing if it did not."""

@@ -10,11 +10,12 @@ import attrs
 import pyfuse3
 import pytest
 import trio
+import trio.testing
 
 from dwfs import polling
 from dwfs.cache.spinning import MISSES_MAX, SpinPolicy
 from dwfs.polling import RUN_S_MAX, RequestWait
-from dwfs.watch import SLEEP_MS, Watch
+from dwfs.watch import Watch
 
 _STREAM_S = 0.2
 
@@ -96,8 +97,9 @@ async def test_a_policy_that_does_not_spin_parks_at_once(kernel: Kernel) -> None
     assert kernel.parked == 1
 
 
-async def test_whoever_can_run_does_before_it_sleeps(kernel: Kernel) -> None:
+async def test_whoever_can_run_does_before_it_sleeps(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
     """An fsync waits for a task that has yet to send its bytes: no request comes before."""
+    monkeypatch.setattr(kernel.watch, "wait_asleep", lambda _: kernel.watch.look())  # finding nothing, it would park
     async with trio.open_nursery() as nursery:
 
         async def send() -> None:
@@ -106,11 +108,41 @@ async def test_whoever_can_run_does_before_it_sleeps(kernel: Kernel) -> None:
         waiting = kernel.waiting()
         for _ in range(100):
             nursery.start_soon(send)
-            began = time.perf_counter()
             assert await waiting.wait()
             assert os.read(kernel.reading, 1)
-            assert time.perf_counter() - began < SLEEP_MS / 1000
     assert kernel.parked == 0
+
+
+async def test_one_worker_attends_and_another_takes_over_when_it_waits(kernel: Kernel) -> None:
+    """Of ten, three get a request and stay in its handler; when pyfuse3 ends, all the others do."""
+    gate, asks = trio.Event(), trio.Semaphore(0)
+    ends: list[bool] = []
+
+    async def park() -> bool:
+        if not gate.is_set():
+            await asks.acquire()
+        return not gate.is_set()
+
+    async def work() -> None:
+        ends.append(await waiting.wait())
+        if ends[-1]:
+            os.read(kernel.reading, 1)
+            await gate.wait()
+
+    waiting = RequestWait(park, kernel.watch, SpinPolicy(misses=MISSES_MAX))
+    with trio.fail_after(10):
+        async with trio.open_nursery() as nursery:
+            for _ in range(10):
+                nursery.start_soon(work)
+            for taken in range(3):
+                await trio.testing.wait_all_tasks_blocked()
+                assert (asks.statistics().tasks_waiting, ends) == (1, [True] * taken)
+                kernel.request()
+                asks.release()
+            await trio.testing.wait_all_tasks_blocked()
+            gate.set()
+            asks.release()
+    assert ends == [True] * 3 + [False] * 7
 
 
 async def _timer(gaps: list[float]) -> None:
