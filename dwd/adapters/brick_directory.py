@@ -10,7 +10,7 @@ import os
 import re
 import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -172,7 +172,7 @@ class BrickDirectory:
             if shard is None:
                 return None
             try:
-                return _read_verified(shard, offset, length, wait=wait)
+                return self._read_verified(shard, offset, length, wait=wait)
             finally:
                 self._open.give_back(shard)
         except OSError as error:
@@ -180,6 +180,39 @@ class BrickDirectory:
         except (CorruptShard, FormatTooNew) as error:
             self._open.drop(key)  # a shard that is mended is another file
             raise self._located(segment, index, error) from error
+
+    def _read_verified(self, shard: OpenShard, offset: int, length: int, *, wait: bool) -> Buffer | None:
+        body_length = shard.header.shard_length
+        if not 0 <= offset <= offset + length <= body_length:
+            raise CorruptShard(f"bytes {offset} to {offset + length} are asked for of a body of {body_length}")
+        start, end = covering_blocks(offset, length, body_length)
+        data = self._read_blocks(shard, HEADER_BYTES + start, end - start, wait=wait)
+        if data is None:
+            return None
+        verify_blocks(shard.header.checksums, start, data, body_length)
+        if (start, end - start) == (offset, length):
+            return data
+        return memoryview(data)[offset - start : offset - start + length]
+
+    def _read_blocks(self, shard: OpenShard, at: int, length: int, *, wait: bool) -> Buffer | None:
+        """A stream goes around the page cache, for its mount's kernel keeps it; one that comes again does not."""
+        staging = self._staging
+        if staging is not None and _is_first_stream(shard, length):
+            return self._stream(staging, shard, at, length) if wait else None
+        if not wait:
+            return _read_cached(shard.fd, at, length)
+        data = _read(shard.fd, at, length)
+        _prefetch_if_asked_often(shard)
+        return data
+
+    def _stream(self, staging: Staging, shard: OpenShard, at: int, length: int) -> Buffer:
+        """What fails this way is asked of the open file, which says why, or has it though its name is gone."""
+        shard.streamed += length
+        with suppress(OSError):
+            data = staging.read(self._file(shard.header.segment, shard.header.index), at, length)
+            if len(data) == length:
+                return data
+        return _read(shard.fd, at, length)
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
         """Fill a buffer, as long as the shard's body, with all of it, verified. Blocks. Raises as read().
@@ -301,22 +334,9 @@ class BrickDirectory:
         return header
 
 
-def _read_verified(shard: OpenShard, offset: int, length: int, *, wait: bool) -> Buffer | None:
-    body_length = shard.header.shard_length
-    if not 0 <= offset <= offset + length <= body_length:
-        raise CorruptShard(f"bytes {offset} to {offset + length} are asked for of a body of {body_length}")
-    start, end = covering_blocks(offset, length, body_length)
-    if wait:
-        data: Buffer | None = _read(shard.fd, HEADER_BYTES + start, end - start)
-        _prefetch_if_asked_often(shard)
-    else:
-        data = _read_cached(shard.fd, HEADER_BYTES + start, end - start)
-    if data is None:
-        return None
-    verify_blocks(shard.header.checksums, start, data, body_length)
-    if (start, end - start) == (offset, length):
-        return data
-    return memoryview(data)[offset - start : offset - start + length]
+def _is_first_stream(shard: OpenShard, length: int) -> bool:
+    """Whether a read is large, and of a shard that was neither read through nor fetched before."""
+    return length >= DIRECT_BYTES_MIN and shard.streamed < shard.header.shard_length and shard.waits < _PREFETCH_AT
 
 
 def _prefetch_if_asked_often(shard: OpenShard) -> None:

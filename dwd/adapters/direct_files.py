@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from dwd.codec.memory import Scratches
+from dwd.codec.memory import STAGED
 
 DIRECT_BYTES_MIN: Final = 256 * 1024  # of a file: less is written in no time, and often read soon
 BLOCK_BYTES: Final = 4096  # no disk has larger ones
@@ -30,10 +30,10 @@ def can_go_around(path: Path) -> bool:
 
 
 class Staging:
-    """Where files are gathered."""
+    """The memory that files pass through."""
 
     def __init__(self) -> None:
-        self._scratches = Scratches()
+        self._scratches = STAGED
 
     def write(self, fd: int, parts: Sequence[bytes | memoryview]) -> None:
         """Write all of an empty file that was opened with O_DIRECT."""
@@ -45,6 +45,11 @@ class Staging:
         self._scratches.give_back(scratch)
         if end > length:
             os.ftruncate(fd, length)
+
+    def read(self, path: Path, offset: int, length: int) -> memoryview:
+        """Bytes of a file from the start of a block on; fewer where it ends, or where the disk stopped short."""
+        view = self._scratches.lend(length + -length % BLOCK_BYTES)
+        return view[: min(length, fill_directly(path, [view], offset))]
 
 
 def _gather(view: memoryview, parts: Sequence[bytes | memoryview]) -> None:
@@ -64,11 +69,11 @@ def _write_blocks(fd: int, view: memoryview) -> None:
             raise OSError(f"a disk took {count} bytes of a block")
 
 
-def fill_directly(path: Path, parts: Sequence[memoryview]) -> int:
-    """Fill parts that are whole blocks of aligned memory, from the start of a file; how many bytes there were."""
+def fill_directly(path: Path, parts: Sequence[memoryview], offset: int = 0) -> int:
+    """Fill parts that are whole blocks of aligned memory, from the start of a block; how many bytes there were."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
     try:
-        return os.preadv(fd, parts, 0)
+        return os.preadv(fd, parts, offset)
     finally:
         os.close(fd)
 

@@ -31,6 +31,7 @@ class OpenShard:
     readers: int = 1  # the one that opened it
     kept: bool = False  # in the table
     waits: int = 0  # reads that had to wait for the disk
+    streamed: int = 0  # bytes that were read around the page cache
 
     @property
     def unused(self) -> bool:

@@ -6,15 +6,19 @@ that was most of what the piece cost (docs/PERFORMANCE.md).
 
 import ctypes
 import mmap
+import weakref
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 from dwd.model.units import MIB
 
 Buffer: TypeAlias = bytes | bytearray | memoryview  # bytes that are not copied for being handed on; nobody changes them
 
-_KEPT_MAX: Final = 2  # of one pool; each brick has one, and what a burst once needed is not kept for ever
+_KEPT_MAX: Final = 2  # of one pool: what a burst once needed is not kept for ever
+_STAGED_MAX: Final = 24  # the shards of four segments of 4+2, which one mount has in the air
+_HUGE_BYTES: Final = 2 * MIB  # of a huge page
 
 GIVE_BACK_S: Final = 60.0  # how long a process keeps what it freed and has no use for
 _FREED_BYTES_MAX: Final = 32 * MIB  # kept by the process when they are freed, for each of the allocator's arenas
@@ -44,6 +48,7 @@ def give_back_freed_memory() -> None:
     A burst leaves 10 to 60 MiB in each process, mostly between pieces that live, where no bound of the allocator's is
     looked at.
     """
+    STAGED.clear()
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)
@@ -55,14 +60,19 @@ def joined(pieces: Iterable[Buffer]) -> Buffer:
     return found[0] if len(found) == 1 else b"".join(found)
 
 
+def held_by(piece: Buffer) -> int:
+    """How many bytes stay in memory for as long as a piece does: it may be a view of more."""
+    return memoryview(memoryview(piece).obj).nbytes
+
+
 class Scratches:
     """A pool of memory that begins at a page, which is what disks ask for.
 
     Any thread may take and give back; a thread that was left behind keeps what it has until it ends.
     """
 
-    def __init__(self) -> None:
-        self._free: deque[memoryview] = deque(maxlen=_KEPT_MAX)
+    def __init__(self, kept_max: int = _KEPT_MAX) -> None:
+        self._free: deque[memoryview] = deque(maxlen=kept_max)
 
     def __len__(self) -> int:
         """How many are kept."""
@@ -80,6 +90,32 @@ class Scratches:
         """It is not used any more."""
         self._free.append(scratch)
 
+    def lend(self, length: int) -> memoryview:
+        """So many bytes, of any content, to be handed on: they come back when the last view of them is gone."""
+        scratch = self.take(length)
+        owner = (ctypes.c_char * len(scratch)).from_buffer(scratch)
+        weakref.finalize(owner, self.give_back, scratch)
+        return memoryview(owner).cast("B")[:length]
+
+    def clear(self) -> None:
+        """Keep none of those that are kept now."""
+        self._free.clear()
+
+
+STAGED: Final = Scratches(_STAGED_MAX)  # what all bricks of a process write from and read into
+
 
 def _new(length: int) -> memoryview:
-    return memoryview(mmap.mmap(-1, max(1, length)))
+    """In huge pages, as far as they would be half full.
+
+    A disk takes only so many pieces of memory in one request, and a virtual one pays for each (ADR 7).
+    """
+    huge = (length + _HUGE_BYTES // 2) // _HUGE_BYTES * _HUGE_BYTES
+    if not huge:
+        return memoryview(mmap.mmap(-1, max(1, length), mmap.MAP_PRIVATE))
+    length = max(length, huge)
+    mapped = mmap.mmap(-1, length + _HUGE_BYTES, mmap.MAP_PRIVATE)  # what is never touched takes no memory
+    start = -ctypes.addressof(ctypes.c_char.from_buffer(mapped)) % _HUGE_BYTES
+    with suppress(OSError):  # a kernel without them
+        mapped.madvise(mmap.MADV_HUGEPAGE, start, huge)
+    return memoryview(mapped)[start : start + length]

@@ -6,7 +6,7 @@ Rules: bounded by bytes; the least recently read goes first.
 from collections import OrderedDict
 from typing import Final, TypeAlias
 
-from dwd.codec.memory import Buffer
+from dwd.codec.memory import Buffer, held_by
 from dwd.ec.layout import ShardRange
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.units import KIB, MIB
@@ -38,12 +38,11 @@ class ComputedShards:
     def keep(self, segment: SegmentId, index: ShardIndex, body: Buffer) -> None:
         """Keep a whole shard."""
         key = (segment, index)
-        if key not in self._bodies:
-            self._bytes += len(body)
+        self._bytes += held_by(body) - held_by(self._bodies.get(key, b""))
         self._bodies[key] = body
         self.any = True
         while self._bytes > _BYTES_MAX:
-            self._bytes -= len(self._bodies.popitem(last=False)[1])
+            self._bytes -= held_by(self._bodies.popitem(last=False)[1])
 
     def is_streamed(self, segment: SegmentId, part: ShardRange) -> bool:
         """Whether a shard is worth computing whole: it is read from its start, or was asked for before."""

@@ -155,3 +155,24 @@ def test_a_disk_that_refuses_to_be_read_so_is_read_through_the_cache(
     refuse(errno.EINVAL)
     brick.read_into(SEGMENT, INDEX, buffer)
     assert buffer == body
+
+
+def test_a_stream_goes_around_the_cache_once(brick: BrickDirectory) -> None:
+    """Who reads a shard again has no cache of its own, and gets the brick's."""
+    page, body = shards(length=4 << 20)[INDEX]
+    brick.write_shard(SEGMENT, INDEX, (page, body))
+    half = len(body) // 2
+    assert [brick.read(SEGMENT, INDEX, at, half, wait=True) for at in (0, half)] == [body[:half], body[half:]]
+    assert cached_pages(file_of(brick)) < 32  # around the header
+    assert brick.read(SEGMENT, INDEX, 0, len(body), wait=True) == body
+    assert brick.read(SEGMENT, INDEX, half, half, wait=False) == body[half:]
+
+
+def test_a_stream_is_verified(brick: BrickDirectory) -> None:
+    """Also where it begins and ends within blocks."""
+    page, body = shards(length=4 * 700_032)[INDEX]
+    brick.write_shard(SEGMENT, INDEX, (page, body))
+    flip(file_of(brick), len(page) + 7)
+    assert brick.read(SEGMENT, INDEX, 400_001, 300_031, wait=True) == body[400_001:]
+    with pytest.raises(CorruptShard, match="block 0"):
+        brick.read(SEGMENT, INDEX, 0, 300_000, wait=True)

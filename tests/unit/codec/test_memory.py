@@ -5,7 +5,7 @@ import mmap
 import subprocess
 import sys
 
-from dwd.codec.memory import Scratches, joined
+from dwd.codec.memory import STAGED, Scratches, give_back_freed_memory, held_by, joined
 
 
 def test_memory_to_work_in_is_used_again() -> None:
@@ -34,6 +34,25 @@ def test_it_begins_at_a_page() -> None:
     """A disk would refuse it otherwise."""
     scratch = Scratches().take(5000)
     assert ctypes.addressof(ctypes.c_char.from_buffer(scratch)) % mmap.PAGESIZE == 0
+
+
+def test_what_is_large_begins_at_a_huge_page() -> None:
+    """And is given back with all else that is not used."""
+    scratch = Scratches().take((2 << 20) + 4096)
+    assert ctypes.addressof(ctypes.c_char.from_buffer(scratch)) % (2 << 20) == 0
+    assert len(scratch) == (2 << 20) + 4096
+    STAGED.give_back(scratch)
+    give_back_freed_memory()
+    assert not len(STAGED)
+
+
+def test_what_is_lent_comes_back_with_its_last_view() -> None:
+    """Not before: the next read would write over bytes that wait for a socket."""
+    scratches = Scratches()
+    part = memoryview(scratches.lend(8192))[100:200]
+    assert (len(scratches), held_by(part)) == (0, 8192)
+    del part
+    assert len(scratches) == 1
 
 
 def test_what_is_freed_is_kept() -> None:
