@@ -255,9 +255,9 @@ class Operations(pyfuse3.Operations):
         directory, other = _entry(lifetime, _LISTED_BYTES), _entry(lifetime, _PREFERRED_BYTES)  # pyfuse3 copies them
 
         def take(name: bytes, shown: Inode, cookie: int) -> bool:
-            entry = directory if shown.is_directory else other
+            entry = directory if stat.S_ISDIR(shown.mode) else other
             _fill(entry, shown)
-            return pyfuse3.readdir_reply(token, pyfuse3.FileNameT(name), entry, cookie)
+            return pyfuse3.readdir_reply(token, name, entry, cookie)
 
         await self._directories.feed(fh, start_id, take)
 

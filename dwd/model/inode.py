@@ -8,7 +8,6 @@ from dwd.model.cluster import ReadLevel
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, RealmId
-from dwd.model.units import div_ceil
 
 _PERMISSIONS = 0o7777
 _STAT_BLOCK_BYTES = 512
@@ -64,7 +63,7 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def stat_blocks(self) -> int:
         """Blocks of 512 bytes, as st_blocks says it."""
-        return div_ceil(self.allocated, _STAT_BLOCK_BYTES)
+        return -(-self.allocated // _STAT_BLOCK_BYTES)  # rounded up; a listing asks this of every entry
 
     def with_permissions(self, mode: int) -> int:
         """Our type with the permissions of `mode`."""

@@ -4,6 +4,7 @@ docs/FORMATS.md has the same table; a key's shape never changes.
 """
 
 import struct
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -41,6 +42,12 @@ def name_hash(name: bytes, seed: int) -> int:
 def first_cookie(hashed: int) -> int:
     """The cookie behind the first name with a hash."""
     return (hashed << COOKIE_ORDINAL_BITS) + COOKIE_FIRST
+
+
+def first_cookies(names: Iterable[bytes], seed: int) -> list[int]:
+    """The first_cookie() of each name's name_hash(), without two calls of Python for each."""
+    digest = xxhash.xxh3_64_intdigest
+    return [((digest(name, seed) & _HASH_MASK) << COOKIE_ORDINAL_BITS) + COOKIE_FIRST for name in names]
 
 
 def entry(parent: InodeNumber, hashed: int, name: bytes) -> bytes:

@@ -67,12 +67,18 @@ class DirtyFile:
     @property
     def end(self) -> int:
         """Where its last unstored byte ends."""
-        return max([self.waiting.end, *(ranges.end for ranges in self.flying)])
+        end = self.waiting.end
+        for ranges in self.flying:
+            end = max(end, ranges.end)
+        return end
 
     @property
     def bytes(self) -> int:
         """How many bytes are not stored."""
-        return self.waiting.bytes + sum(ranges.bytes for ranges in self.flying)
+        count = self.waiting.bytes
+        for ranges in self.flying:
+            count += ranges.bytes
+        return count
 
     @property
     def idle(self) -> bool:

@@ -97,13 +97,9 @@ class Foresight(State):
         directory = self._inodes.get(number)
         if directory is None or directory.size > LISTED_MAX or not self._names.is_whole(number, directory.size):
             return None
-        found: list[tuple[bytes, Inode]] = []
-        for name, child in self._names.listed(number):
-            inode = self._inodes.get(child)
-            if inode is None:
-                return None
-            found.append((name, inode))
-        return whole_page(found, cookie, seed)
+        names = self._names.listed(number)
+        inodes = self._inodes.all_of(names.values())
+        return None if inodes is None else whole_page(names, inodes, cookie, seed)
 
     def known_xattr(self, number: InodeNumber, name: bytes) -> bytes | None:
         """The value of an extended attribute, if there is one and it is known."""

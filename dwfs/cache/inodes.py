@@ -50,6 +50,18 @@ class InodeCache:
             self._inodes[number] = inode
         return inode
 
+    def all_of(self, numbers: Iterable[InodeNumber]) -> list[Inode] | None:
+        """Many at once; None: one is not known. Being listed is no use: a walk must not shed what is worked on."""
+        try:
+            return list(map(self._inodes.__getitem__, numbers))
+        except KeyError:
+            return None
+
+    def newest(self, inode: Inode) -> Inode:
+        """This inode, or what has been learnt of it since."""
+        known = self._inodes.get(inode.number, inode)
+        return inode if known.changed < inode.changed else known
+
     def is_older(self, number: InodeNumber, asked: int) -> bool:
         """Whether an answer lacks what was done to the inode here."""
         return self._touched.get(number, 0) > asked

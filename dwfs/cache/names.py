@@ -52,10 +52,10 @@ class NameCache:
         directory = self._directories.get(parent)
         return entries == (0 if directory is None else directory.taken)
 
-    def listed(self, parent: InodeNumber) -> list[tuple[bytes, InodeNumber]]:
+    def listed(self, parent: InodeNumber) -> dict[bytes, InodeNumber]:
         """The names that are known to lead somewhere."""
         directory = self._directories.get(parent)
-        return [] if directory is None else [item for item in directory.names.items() if item[1] != FREE]
+        return {} if directory is None else {name: to for name, to in directory.names.items() if to != FREE}
 
     def put(self, parent: InodeNumber, name: bytes, number: InodeNumber, change: int) -> None:
         """A name leads there since this change, which was made here; FREE: nowhere."""

@@ -1,7 +1,9 @@
 """A page of a directory, kept by an open handle, so that a listing asks the daemon once a page, or not at all."""
 
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from bisect import bisect_right
+from collections.abc import Collection, Iterator, Sequence
+from itertools import count, islice
+from operator import attrgetter
 
 from dwd.model.inode import Inode
 from dwd.namespace import keys
@@ -10,6 +12,7 @@ from dwd.wire.messages import Entries
 
 DOT_COOKIE = 1  # behind "."
 DOT_DOT_COOKIE = 2  # behind ".."; names have greater ones
+_COOKIE = attrgetter("cookie")
 
 
 class DirectoryPage:
@@ -18,7 +21,7 @@ class DirectoryPage:
     def __init__(self, start: int, entries: Entries) -> None:
         self._entries = entries.entries
         self._complete = entries.complete
-        self._places = {start: 0} | {entry.cookie: place + 1 for place, entry in enumerate(entries.entries)}
+        self._places = dict(zip((start, *map(_COOKIE, entries.entries)), count()))
         self._removed: set[bytes] = set()
 
     def holds(self, cookie: int) -> bool:
@@ -44,13 +47,13 @@ class DirectoryPage:
         self._removed.add(name)
 
 
-def whole_page(found: Sequence[tuple[bytes, Inode]], cookie: int, seed: int) -> DirectoryPage | None:
+def whole_page(names: Collection[bytes], inodes: Sequence[Inode], cookie: int, seed: int) -> DirectoryPage | None:
     """What follows a cookie, of a directory that is known whole: in the daemon's order, with its cookies.
 
     None: two names have the same hash, and only the daemon says in which order they come (queries.list_rows).
     """
-    placed = {keys.first_cookie(keys.name_hash(name, seed)): (name, inode) for name, inode in found}
-    if len(placed) < len(found):
+    cookies = keys.first_cookies(names, seed)
+    if len(set(cookies)) < len(names):
         return None
-    listed = (Listed(placed[place][0], place, placed[place][1]) for place in sorted(placed) if place > cookie)
-    return DirectoryPage(cookie, Entries(tuple(listed), complete=True))
+    listed = sorted(map(Listed, names, cookies, inodes), key=_COOKIE)
+    return DirectoryPage(cookie, Entries(tuple(listed[bisect_right(listed, cookie, key=_COOKIE) :]), complete=True))

@@ -81,11 +81,12 @@ class Directories:
             position = page.end
 
     def _hand_over(self, page: DirectoryPage, position: int, take: Take) -> bool:
+        shown, newest, looked_up = self._inodes.shown, self._inodes.cache.newest, self._references.looked_up
         for entry in page.behind(position):
-            inode = self._inodes.shown(self._inodes.newest(entry.inode))
+            inode = shown(newest(entry.inode))
             if not take(entry.name, inode, entry.cookie):
                 return False
-            self._references.looked_up(inode.number)
+            looked_up(inode.number)
         return True
 
     def removed(self, parent: InodeNumber, name: bytes) -> None:

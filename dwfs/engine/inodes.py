@@ -53,7 +53,7 @@ class Inodes:
             if had_some and asked.landings != self._dirty.landings:
                 continue
             self.learn((answer,), asked)
-            inode = self.newest(answer)
+            inode = self.cache.newest(answer)
         return inode
 
     async def get_stored(self, number: InodeNumber) -> Inode:
@@ -70,7 +70,7 @@ class Inodes:
         """An inode that an answer brought, asked for anew if flights have landed since. Raises as get()."""
         self.learn((answer,), asked)
         if asked.landings == self._dirty.landings or not answer.is_regular:
-            return self.newest(answer)
+            return self.cache.newest(answer)
         return await self.get(answer.number)
 
     async def get_shown(self, number: InodeNumber) -> Inode:
@@ -103,11 +103,6 @@ class Inodes:
         """The daemon has made a change that was made here before."""
         self.cache.confirm(inodes, change)
 
-    def newest(self, inode: Inode) -> Inode:
-        """This inode, or what has been learnt of it since."""
-        known = self.cache.get(inode.number)
-        return inode if known is None or known.changed < inode.changed else known
-
     def shown(self, inode: Inode) -> Inode:
         """An inode with its unstored bytes and times."""
         file = self._dirty.get(inode.number)
@@ -125,6 +120,8 @@ class Inodes:
 
 
 def _overlaid(inode: Inode, file: DirtyFile) -> Inode:
+    if file.mtime is None and not file.bytes:  # as after every first read
+        return inode if file.atime is None else replace(inode, atime=file.atime)
     size = max(inode.size, file.end)
     mtime = inode.mtime if file.mtime is None else file.mtime  # as the daemon will have it, even if it goes back
     return replace(
