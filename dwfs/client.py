@@ -48,7 +48,7 @@ from dwfs.outbox import Outbox
 from dwfs.patience import Interrupted, Wait
 from dwfs.peers import peer_of
 from dwfs.silence import Silence
-from dwfs.tracing import CALLS_MAX, KEPT, TRACER
+from dwfs.tracing import KEPT, TRACER
 from dwfs.watch import Watch
 
 _EXPIRY_PERIOD_S: Final = 0.25
@@ -182,7 +182,9 @@ class Client:
     ) -> Stored:
         """Store bytes, for as long as it takes to reach the daemon. Raises as call(), but never Unreachable."""
         request = Store(self._calls.number(), self._calls.answered(), files, durable)
-        kept = TRACER.begin() if TRACER.is_on and KEPT.get() is None else None  # in the background: nobody's operation
+        is_own = TRACER.is_on and KEPT.get() is None  # in the background: nobody's operation
+        if is_own:
+            TRACER.begin()
         began, failure = perf_counter(), ""
         try:
             return expect(await self.call(request, payload, patient=True), Stored)
@@ -190,9 +192,8 @@ class Client:
             failure = error.code
             raise
         finally:
-            if kept is not None:
-                TRACER.end(kept, "store", perf_counter() - began, failure)
-                KEPT.set(None)
+            if is_own:
+                TRACER.end("store", perf_counter() - began, failure)
 
     def begin_store(self, files: tuple[FileData, ...]) -> Call:
         """Have a few bytes made durable, and look for the answer for a moment, without giving way.
@@ -207,7 +208,7 @@ class Client:
     async def stored(self, call: Call) -> Stored:
         """What became of begin_store(), however long that takes. Raises as store()."""
         if not call.is_over:
-            await self._calls.wait(call)
+            await self._wait_parked(call)
             _keep(call)
         return expect(call.result(), Stored)
 
@@ -218,11 +219,11 @@ class Client:
     async def answer_to(self, call: Call) -> Reply:
         """The answer to what was asked. Raises as call()."""
         if not call.is_over and not self._answer_comes(call):
-            await self._calls.wait(call)
+            await self._wait_parked(call)
         return call.result()
 
     def _begin(self, request: Request, *, patient: bool) -> Call:
-        kept = KEPT.get() if TRACER.is_on else None
+        kept = TRACER.kept()
         active = None if kept is None else kept.active
         context = b"" if active is None else TRACER.context(active, self._calls.next_correlation)
         call = self._calls.add(request, (), patient=patient, context=context)
@@ -231,7 +232,7 @@ class Client:
         return call
 
     async def _perform(self, request: Request, payload: Sequence[bytes | memoryview], *, patient: bool) -> Call:
-        kept = KEPT.get() if TRACER.is_on else None
+        kept = TRACER.kept()
         if kept is None:
             return await self._exchange(self._calls.add(request, payload, patient=patient))
         context = b"" if kept.active is None else TRACER.context(kept.active, self._calls.next_correlation)
@@ -240,17 +241,20 @@ class Client:
         try:
             await self._exchange(call)
         finally:
-            if len(kept.calls) < CALLS_MAX:
-                kept.calls.append((call, began, perf_counter()))
+            kept.called(call, began, perf_counter())
         return call
 
     async def _exchange(self, call: Call) -> Call:
         if self._line is not None:
             self._send(self._line, call)
-            if self._answer_comes(call):
+            if not _is_bulk(call) and self._answer_comes(call):
                 return call
-        await self._calls.wait(call)
+        await self._wait_parked(call)
         return call
+
+    async def _wait_parked(self, call: Call) -> None:
+        await self._calls.wait(call)
+        self._answers.came_after(trio.current_time() - call.since)
 
     def _answer_comes(self, call: Call) -> bool:
         """Wait for the answer without giving way, while nothing else asks for attention."""
@@ -369,9 +373,14 @@ class Client:
         return Greeting(self._calls.next_request, self._observer.holding())
 
 
+def _is_bulk(call: Call) -> bool:
+    """Whether it brings a segment, which other tasks have to send before any answer can come."""
+    return len(call.buffers) > 1
+
+
 def _keep(call: Call) -> None:
     """Let the operation in hand, if it is traced, know of a call that is over."""
-    kept = KEPT.get() if TRACER.is_on else None
-    if kept is not None and len(kept.calls) < CALLS_MAX:
+    kept = TRACER.kept()
+    if kept is not None:
         now = perf_counter()
-        kept.calls.append((call, now - (trio.current_time() - call.since), now))
+        kept.called(call, now - (trio.current_time() - call.since), now)

@@ -8,26 +8,26 @@ import functools
 import gc
 import inspect
 import logging
-from bisect import bisect_left
 from collections.abc import Callable, Coroutine
 from time import perf_counter
 from types import FrameType
-from typing import Final, ParamSpec, TypeAlias, TypeVar
+from typing import Final, ParamSpec, TypeAlias, TypeVar, cast
 
 import pyfuse3
 import trio
 
 from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
-from dwd.wire.metric import SECONDS_BOUNDS
 from dwfs.answers import DaemonFault
 from dwfs.lately import LATELY
-from dwfs.metering import METERS
+from dwfs.metering import METERS, TIMES_MAX
 from dwfs.patience import Interrupted
 from dwfs.slowness import SLOW_S, Slow
-from dwfs.tracing import TRACER
+from dwfs.tracing import KEPT, TRACER
 
 _Parameters = ParamSpec("_Parameters")
 _Result = TypeVar("_Result")
+_Handler: TypeAlias = Callable[_Parameters, Coroutine[None, None, _Result]]
+_kept: Final = KEPT.get
 
 _LINKS_MAX: Final = 16  # between a task of pyfuse3 and our handler there are five
 
@@ -43,65 +43,45 @@ def errno_of(error: DwError) -> int:
     return errno.ENOSPC if isinstance(error, NoSpace) else errno.EIO
 
 
-_Handler: TypeAlias = Callable[_Parameters, Coroutine[None, None, _Result]]
-
-
 def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, _Result]:
-    """Let a handler of pyfuse3 raise what the engine raises, and meter it: its name is the operation."""
+    """Let a handler of pyfuse3 raise what the engine raises, and meter it: its name is the operation.
+
+    Every request passes here, so what is done for all of them is written out, and calls are left to the rare ones.
+    """
     meter = METERS[handler.__name__]
-    counts, bounds = meter.counts, SECONDS_BOUNDS
-    tracer, loads, asker = TRACER, LATELY.loads, _asker_of(handler)
+    names = inspect.signature(handler).parameters
+    has_context, has_handle = "ctx" in names, "fh" in names  # the kernel names who asks, or he has opened the handle
 
     @functools.wraps(handler)
-    async def answer(*args: _Parameters.args, **kwargs: _Parameters.kwargs) -> _Result:
-        began, failure, thread = perf_counter(), "", asker(args)
-        kept = tracer.begin() if tracer.is_on else None
+    async def answer(*args: object) -> _Result:  # pyfuse3 passes all by position
+        began, failure = perf_counter(), ""
+        thread = args[-1].pid if has_context else LATELY.handles.openers.get(args[1], 0) if has_handle else 0  # type: ignore[attr-defined, call-overload]
+        if TRACER.until_next > 0:
+            TRACER.until_next -= 1
+        else:
+            TRACER.begin()
         try:
-            return await handler(*args, **kwargs)
+            return await handler(*args)  # type: ignore[call-arg, arg-type]
         except NamespaceRefusal as refusal:
             raise pyfuse3.FUSEError(refusal.number) from None
         except DwError as error:
             meter.failed += 1
             failure = error.code
-            log.warning("%s: %s", handler.__name__, error)
+            log.warning("%s: %s", meter.operation, error)
             raise pyfuse3.FUSEError(errno_of(error)) from None
         finally:
             took = perf_counter() - began
-            counts[bisect_left(bounds, took)] += 1
-            meter.seconds += took
-            load = loads.get(thread) or LATELY.load(thread)
-            load.operations += 1
-            load.seconds += took
+            times = meter.uncounted.get(thread)
+            if times is None or len(times) >= TIMES_MAX:
+                times = meter.room_for(thread)
+            times.append(took)
             if took >= SLOW_S:
-                LATELY.was_slow(
-                    trio.lowlevel.current_task(), _told(meter.operation, args, thread, (began, began + took), failure)
-                )
-            if kept is not None:
-                tracer.end(kept, handler.__name__, took, failure)
+                slow = _told(meter.operation, args, thread, (began, began + took), failure)
+                LATELY.was_slow(trio.lowlevel.current_task(), slow)
+            if failure or took >= TRACER.slow_s or _kept() is not None:
+                TRACER.end(meter.operation, took, failure)
 
-    return answer
-
-
-def _asker_of(handler: _Handler[_Parameters, _Result]) -> Callable[[tuple[object, ...]], int]:
-    """How to see by a handler's arguments which thread asks: the kernel names it, or it has opened the handle."""
-    names = inspect.signature(handler).parameters
-    if "ctx" in names:
-        return _by_context
-    return _by_handle if "fh" in names else _by_nothing
-
-
-def _by_context(arguments: tuple[object, ...]) -> int:
-    context = arguments[-1]
-    return context.pid if isinstance(context, pyfuse3.RequestContext) else 0
-
-
-def _by_handle(arguments: tuple[object, ...]) -> int:
-    fh = arguments[1]
-    return LATELY.handles.opener(fh) if isinstance(fh, int) else 0
-
-
-def _by_nothing(_: tuple[object, ...]) -> int:
-    return 0
+    return cast("_Handler[_Parameters, _Result]", answer)
 
 
 def _told(

@@ -71,6 +71,7 @@ class Handles:
 
     def __init__(self) -> None:
         self._next = 1
+        self.openers: dict[int, int] = {}  # of files and directories alike: every request by a handle asks for it
         self._kept = KeptPages()
         self._files: dict[int, FileHandle] = {}
         self._directories: dict[int, DirectoryHandle] = {}
@@ -105,6 +106,7 @@ class Handles:
     def close_file(self, fh: int) -> FileHandle:
         """Remove an open file."""
         handle = self._files.pop(fh)
+        del self.openers[fh]
         shared = self._open[handle.number]
         shared.handles -= 1
         shared.writers -= handle.writes
@@ -137,12 +139,12 @@ class Handles:
 
     def close_directory(self, fh: int) -> DirectoryHandle:
         """Remove an open directory."""
+        del self.openers[fh]
         return self._directories.pop(fh)
 
     def opener(self, fh: int) -> int:
         """Who opened a file or directory; 0: not known."""
-        handle = self._files.get(fh) or self._directories.get(fh)
-        return 0 if handle is None else handle.opener
+        return self.openers.get(fh, 0)
 
     def number_of(self, fh: int) -> int:
         """The inode of a file or directory that is open; 0: it is not any more."""
@@ -184,4 +186,5 @@ class Handles:
         fh = self._next
         self._next += 1
         table[fh] = handle
+        self.openers[fh] = handle.opener
         return fh

@@ -1,8 +1,7 @@
 """What was slow in this mount lately, and who asks it for how much: one process is one mount, so there is one of these.
 
-Rules: an operation that is quick costs an addition for its process (0.3 µs with finding out who asks); what is slow is
-kept with its parts, and the oldest go at each bound. No name leaves the process but by dwfs.look_server, which sees who
-asks.
+Rules: of operations that are quick only sums are known, from their meters; what is slow is kept with its parts, and the
+oldest go at each bound. No name leaves the process but by dwfs.look_server, which sees who asks.
 """
 
 import re
@@ -28,16 +27,15 @@ _PROCESS: Final = re.compile(r"^Tgid:\t(\d+)$", re.MULTILINE)
 class Opened(Protocol):
     """What is known of file handles: dwfs.handles."""
 
-    def opener(self, fh: int) -> int:
-        """Who opened it; 0: not known."""
+    openers: dict[int, int]  # the thread that opened each; 0: not known
 
     def number_of(self, fh: int) -> int:
         """The inode; 0: it is not open."""
 
 
 class _Nothing:
-    def opener(self, _: int) -> int:
-        return 0
+    def __init__(self) -> None:
+        self.openers: dict[int, int] = {}
 
     def number_of(self, _: int) -> int:
         return 0
@@ -58,7 +56,7 @@ class Lately:
 
     def __init__(self) -> None:
         self.handles: Opened = _Nothing()
-        self.loads: Final[dict[int, Load]] = {}  # by thread, as the kernel names it; changed in place
+        self._loads: dict[int, Load] = {}  # by thread, as the kernel names it
         self._slow: deque[Slow] = deque(maxlen=SLOW_MAX)
         self._waits: deque[tuple[int, Stretch]] = deque(maxlen=_WAITS_MAX)  # with the task that waited
         self._late: deque[Stretch] = deque(maxlen=_GAPS_MAX)
@@ -67,12 +65,14 @@ class Lately:
         self._starved: deque[Stretch] = deque(maxlen=_GAPS_MAX)
         self._listings: deque[Listing] = deque(maxlen=_LISTINGS_MAX)
 
-    def load(self, thread: int) -> Load:
-        """Of one that has not asked before."""
-        if len(self.loads) >= _LOADS_MAX:
-            for old in list(self.loads)[: _LOADS_MAX // 2]:
-                del self.loads[old]
-        return self.loads.setdefault(thread, Load())
+    def asked(self, thread: int, operations: int, seconds: float) -> None:
+        """A thread has asked for so many more, which took so long."""
+        if thread not in self._loads and len(self._loads) >= _LOADS_MAX:
+            for old in list(self._loads)[: _LOADS_MAX // 2]:
+                del self._loads[old]
+        load = self._loads.setdefault(thread, Load())
+        load.operations += operations
+        load.seconds += seconds
 
     def waited(self, task: object, began: float, what: str = "") -> None:
         """A task has waited, until now."""
@@ -150,7 +150,7 @@ class Lately:
     def requesters(self) -> Sequence[Requester]:
         """By process; those of the kernel itself, and of other pid namespaces, are 0."""
         found: dict[int, Requester] = {}
-        for thread, load in self.loads.items():
+        for thread, load in self._loads.items():
             pid, program = program_of(thread)
             old = found.get(pid, Requester(pid, program, 0, 0.0))
             operations, seconds = old.operations + load.operations, old.seconds + load.seconds

@@ -28,7 +28,6 @@ from dwfs.client import Client
 from dwfs.errno_map import lasting
 from dwfs.interrupting import Interrupter
 from dwfs.lately import LATELY, program_of
-from dwfs.metering import METERS
 from dwfs.peers import peer_of
 from dwfs.reporting import Reporter
 from dwfs.slowness import SLOW_S, Look, Slow, Stretch, address_of, decode_question
@@ -99,7 +98,7 @@ class LookServer:
             late=tuple(LATELY.late()),
             starved=tuple(LATELY.starved()),
             away=tuple(LATELY.away()),
-            operations=tuple(meter.read() for meter in METERS.values()),
+            operations=measured.operations,
             requesters=tuple(LATELY.requesters()),
             figures=measured.figures,
             exclusive=self.coherence.exclusive,

@@ -1,8 +1,8 @@
 """What this process traces of the kernel's requests: one process is one mount, so there is one tracer.
 
-Rules: every operation keeps which calls it made and how long they took, in a list that nobody looks at if it was
-neither drawn nor slow nor failed; that costs less than 2 µs (docs/PERFORMANCE.md), and nothing while the daemon wants
-no traces. An operation that is drawn says so in its calls; one that turns out slow or failed gets its spans from what
+Rules: an operation that calls the daemon keeps which calls it made and how long they took, in a list that nobody looks
+at if it was neither drawn nor slow nor failed; one that calls nobody costs a subtraction (docs/PERFORMANCE.md).
+An operation that is drawn says so in its calls; one that turns out slow or failed gets its spans from what
 was kept, under the ids that the daemon computes as well (dwd.model.trace) for its longest call.
 """
 
@@ -30,9 +30,10 @@ from dwd.wire.messages import TracingWanted
 from dwfs.calls import Call
 
 SPANS_MAX: Final = 1024  # that wait to be told; more are dropped, and counted
-CALLS_MAX: Final = 16  # of one operation
+_CALLS_MAX: Final = 16  # of one operation
 _NS: Final = 1e9
-_Call = tuple[Call, float, float]  # when it began and ended, by perf_counter
+_NEVER: Final = 1 << 29  # operations, after which is drawn again; small enough for the quick arithmetic of CPython
+_Call = tuple[int, str, float, float, str]  # correlation, kind, when it began and ended by perf_counter, failure
 
 
 class Kept:
@@ -43,6 +44,11 @@ class Kept:
     def __init__(self, active: Active | None) -> None:
         self.active = active
         self.calls: list[_Call] = []
+
+    def called(self, call: Call, began: float, ended: float) -> None:
+        """A call is over."""
+        if len(self.calls) < _CALLS_MAX:
+            self.calls.append((call.correlation, type(call.request).__name__, began, ended, _failure(call)))
 
 
 KEPT: Final[ContextVar[Kept | None]] = ContextVar("KEPT", default=None)
@@ -57,7 +63,7 @@ class Tracer:
         self.slow_s = math.inf
         self.dropped = 0
         self._rate = 0.0
-        self._until_next = 0  # operations that are not drawn before the next one that is
+        self.until_next = _NEVER  # operations that are not drawn before the next that is; dwfs.errno_map counts, too
         self._session = b""
         self._spans: deque[Span] = deque()
 
@@ -65,6 +71,7 @@ class Tracer:
         """A daemon says what it wants."""
         self.is_on = wanted is not None
         if wanted is None:
+            self._rate = 0.0
             return
         rate = wanted.rate if self.own_rate is None else self.own_rate
         self._rate = min(1.0, rate) if rate > 0 else 0.0
@@ -72,40 +79,48 @@ class Tracer:
         self._session = session
         self._draw()
 
-    def begin(self) -> Kept:
+    def begin(self) -> None:
         """An operation begins; what its task calls from now on belongs to it."""
-        active = None
-        if self._until_next <= 0:
-            self._draw()
-            active = Active(os.urandom(TRACE_BYTES), os.urandom(SPAN_BYTES), self)
-        else:
-            self._until_next -= 1
-        kept = Kept(active)
-        KEPT.set(kept)
+        if self.until_next > 0:
+            self.until_next -= 1
+            return
+        self._draw()
+        if self._rate:
+            ids = random.randbytes(TRACE_BYTES + SPAN_BYTES)  # noqa: S311 - no secret
+            KEPT.set(Kept(Active(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
+
+    def kept(self) -> Kept | None:
+        """Of the operation in hand, and of the tasks that it starts from now on; None: nothing is traced."""
+        if not self.is_on:
+            return None
+        kept = KEPT.get()
+        if kept is None:
+            KEPT.set(kept := Kept(None))
         return kept
 
-    def end(self, kept: Kept, name: str, took: float, failure: str) -> None:
-        """It is over; `took` in seconds."""
-        if kept.active is not None or took >= self.slow_s or failure:
+    def end(self, name: str, took: float, failure: str) -> None:
+        """The operation in hand is over; `took` in seconds."""
+        kept = self.kept()
+        KEPT.set(None)
+        if kept is not None and (kept.active is not None or took >= self.slow_s or failure):
             self._tell(kept, name, took, failure)
-        kept.calls.clear()  # with what they brought: the task may not be asked for anything for a while
 
     def _tell(self, kept: Kept, name: str, took: float, failure: str) -> None:
         now_ns, now = self.now_ns(), time.perf_counter()
         trace, own = self._ids(kept)
         self.record(Span(trace, own, b"", name, SpanKind.SERVER, now_ns - round(took * _NS), now_ns, failure))
-        for call, began, ended in kept.calls:
-            span = span_of(derived_context(self._session, call.correlation))
+        for correlation, kind, began, ended, failed in kept.calls:
+            span = span_of(derived_context(self._session, correlation))
             times = (now_ns - round((now - began) * _NS), now_ns - round((now - ended) * _NS))
-            self.record(Span(trace, span, own, type(call.request).__name__, SpanKind.CLIENT, *times, _failure(call)))
+            self.record(Span(trace, span, own, kind, SpanKind.CLIENT, *times, failed))
 
     def _ids(self, kept: Kept) -> tuple[bytes, bytes]:
         if kept.active is not None:
             return kept.active.trace, kept.active.id
         if not kept.calls:
             return os.urandom(TRACE_BYTES), os.urandom(SPAN_BYTES)
-        longest, _, _ = max(kept.calls, key=lambda kept: kept[2] - kept[1])  # the daemon told of that one, too
-        return trace_of(derived_context(self._session, longest.correlation)), self.new_id()
+        longest, *_ = max(kept.calls, key=lambda call: call[3] - call[2])  # the daemon told of that one, too
+        return trace_of(derived_context(self._session, longest)), self.new_id()
 
     def context(self, active: Active, correlation: int) -> bytes:
         """What a call of an operation that was drawn is to carry."""
@@ -114,12 +129,12 @@ class Tracer:
     def _draw(self) -> None:
         """How many operations go by before the next that is traced: geometric, so that each has the same chance."""
         if self._rate <= 0.0:
-            self._until_next = 1 << 62
+            self.until_next = _NEVER
         elif self._rate >= 1.0:
-            self._until_next = 0
+            self.until_next = 0
         else:
             chance = 1.0 - random.random()  # noqa: S311 - no secret
-            self._until_next = int(math.log(chance) / math.log1p(-self._rate))
+            self.until_next = int(math.log(chance) / math.log1p(-self._rate))
 
     def now_ns(self) -> int:
         """The time of day."""

@@ -62,8 +62,12 @@ class SpinPolicy:
 
     def parked(self, now: float) -> None:
         """Something came after parking, without or after a spin."""
-        self.burst = self.burst + 1 if now - self.last < GAP_S_MAX else 0
+        self.came_after(now - self.last)
         self.last = now
+
+    def came_after(self, seconds: float) -> None:
+        """Something that was parked for came so long after what went before it."""
+        self.burst = self.burst + 1 if seconds < GAP_S_MAX else 0
         if self.burst >= BURST_LEAST:
             self.misses = 0
             self.burst = 0

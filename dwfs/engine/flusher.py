@@ -43,6 +43,7 @@ from dwfs.engine.inodes import Inodes
 from dwfs.handles import Handles
 from dwfs.patience import Patience
 from dwfs.slowness import ROOM
+from dwfs.tracing import TRACER
 
 FLUSH_AGE_S: Final = 1.0  # what was written longer ago is on its way
 _TICK_S: Final = 0.5  # between two looks
@@ -139,6 +140,7 @@ class Flusher:
         file = self._dirty.hold(number)
         sent = False
         if file is not None:
+            TRACER.kept()  # its flights belong to the operation in hand
             try:
                 sent = durable and self._send_little(file)
                 if not (sent and file.idle):

@@ -17,6 +17,7 @@ from dwd.namespace.commands import FileData, RemoveDirectory
 from dwd.namespace.outcomes import Done
 from dwd.wire import messages as wire
 from dwfs.answers import DaemonFault
+from dwfs.cache import spinning
 from dwfs.client import Client
 from dwfs.connecting import ClientOptions
 from dwfs.patience import Interrupted
@@ -317,3 +318,20 @@ async def test_without_a_daemon_the_first_connection_fails(tmp_path: Path) -> No
     client = Client(_options(tmp_path / "none"), Heard(), Watch())
     with pytest.RaisesGroup(pytest.RaisesExc(Unreachable, match="nothing to start"), flatten_subgroups=True):
         await client.run()
+
+
+async def test_slow_answers_do_not_end_the_looking_for_good(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This daemon answers only when the client has parked: each look misses, and each answer is soon there."""
+    monkeypatch.setattr(spinning, "GAP_S_MAX", 60.0)
+    looks: list[bool] = []
+    real = Watch.wait
+
+    def wait(watch: Watch, policy: spinning.SpinPolicy) -> object:
+        looks.append(policy.spins)
+        return real(watch, policy)
+
+    monkeypatch.setattr(Watch, "wait", wait)
+    async with connected(tmp_path / "socket") as world:
+        for _ in range(4 * spinning.MISSES_MAX):
+            await world.client.call(wire.Barrier())
+    assert any(looks[2 * spinning.MISSES_MAX :])

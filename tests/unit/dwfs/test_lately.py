@@ -10,6 +10,7 @@ from dwd.model.ids import InodeNumber
 from dwfs.errno_map import answering, lasting
 from dwfs.handles import Handles
 from dwfs.lately import LATELY
+from dwfs.metering import METERS
 from dwfs.patience import Patience
 from dwfs.silence import Silence
 from dwfs.slowness import ROOM, SLOW_S
@@ -46,6 +47,7 @@ async def test_a_slow_operation_is_kept_with_its_waits(fh: int) -> None:
     (wait,) = kept.waits
     assert wait.what == ROOM
     assert SLOW_S <= wait.ended - wait.began <= kept.seconds
+    METERS["read"].read()
     asked = next(one for one in LATELY.requesters() if one.pid == os.getpid())
     assert asked.program
     assert asked.operations >= 2

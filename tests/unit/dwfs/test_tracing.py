@@ -22,12 +22,21 @@ def tracer(rate: float, slow_s: float = 1.0, own_rate: float | None = None) -> T
     return made
 
 
+def begun(one: Tracer) -> Kept:
+    """What is kept of a new operation that makes a call."""
+    KEPT.set(None)
+    one.begin()
+    kept = one.kept()
+    assert kept is not None
+    return kept
+
+
 def called(
     kept: Kept, correlation: int, seconds: float, request: Request, failure: NamespaceRefusal | None = None
 ) -> None:
     """An operation made a call."""
     call = Call(correlation, request, [], 0.0, math.inf, 0, failure=failure)
-    kept.calls.append((call, 10.0, 10.0 + seconds))
+    kept.called(call, 10.0, 10.0 + seconds)
 
 
 def test_it_is_off_until_a_daemon_wants_it() -> None:
@@ -47,35 +56,36 @@ def test_it_is_off_until_a_daemon_wants_it() -> None:
 def test_a_share_is_drawn(rate: float, own: float | None, share: float) -> None:
     """Of many operations about so many; the mount's own option goes first."""
     one = tracer(rate, own_rate=own)
-    drawn = sum(one.begin().active is not None for _ in range(4000))
+    drawn = sum(begun(one).active is not None for _ in range(4000))
     assert abs(drawn / 4000 - share) <= (0.04 if 0 < share < 1 else 0.0)
+    KEPT.set(None)
 
 
 def test_one_that_is_drawn_tells_its_calls() -> None:
     """Its calls are below it, and the daemon is told the very span of the call."""
     one = tracer(1.0)
-    kept = one.begin()
+    kept = begun(one)
     assert KEPT.get() is kept
     assert kept.active is not None
     context = one.context(kept.active, 7)
     called(kept, 7, 0.25, Read(InodeNumber(2), 0, 1))
     called(kept, 8, 0.5, GetInode(InodeNumber(2)), NamespaceRefusal(2))
-    one.end(kept, "read", 1.0, "")
+    one.end("read", 1.0, "")
     operation, read, get = one.take(10)
     assert (operation.name, operation.parent, operation.failure) == ("read", b"", "")
     assert operation.ended_ns - operation.begun_ns == 1_000_000_000
     assert (read.name, read.parent, read.trace + read.id) == ("Read", operation.id, context)
     assert (get.name, get.parent, get.trace, get.failure) == ("GetInode", operation.id, operation.trace, "")
     assert abs(read.ended_ns - read.begun_ns - 250_000_000) < 1000
-    assert kept.calls == []
+    assert KEPT.get() is None
 
 
 def test_what_is_neither_drawn_nor_slow_nor_failed_is_not_told() -> None:
     """And carries nothing."""
     one = tracer(0.0)
-    kept = one.begin()
+    kept = begun(one)
     called(kept, 7, 0.5, GetInode(InodeNumber(2)))
-    one.end(kept, "lookup", 0.99, "")
+    one.end("lookup", 0.99, "")
     assert not one.has_news
     assert kept.active is None
 
@@ -84,15 +94,16 @@ def test_what_is_neither_drawn_nor_slow_nor_failed_is_not_told() -> None:
 def test_what_was_slow_or_failed_is_told_afterwards(took: float, failure: str) -> None:
     """In the trace that the daemon computes for its longest call."""
     one = tracer(0.0)
-    kept = one.begin()
+    kept = begun(one)
     called(kept, 7, 0.01, GetInode(InodeNumber(2)))
     called(kept, 8, 0.05, Read(InodeNumber(2), 0, 1))
-    one.end(kept, "read", took, failure)
+    one.end("read", took, failure)
     operation, get, read = one.take(10)
     context = derived_context(SESSION, 8)
     assert (operation.trace, operation.failure, get.trace) == (trace_of(context), failure, trace_of(context))
     assert (read.id, read.parent) == (span_of(context), operation.id)
-    one.end(one.begin(), "statfs", took, failure)  # without any call
+    one.begin()
+    one.end("statfs", took, failure)  # without any call
     assert len(one.take(10)) == 1
 
 
@@ -100,8 +111,10 @@ def test_what_nobody_takes_is_dropped_and_counted() -> None:
     """Memory is bounded; what is taken makes room."""
     one = tracer(1.0)
     for _ in range(SPANS_MAX + 5):
-        one.end(one.begin(), "lookup", 0.0, "")
+        one.begin()
+        one.end("lookup", 0.0, "")
     assert one.dropped == 5
     assert len(one.take(10)) == 10
-    one.end(one.begin(), "lookup", 0.0, "")
+    one.begin()
+    one.end("lookup", 0.0, "")
     assert (one.dropped, len(one.take(2 * SPANS_MAX))) == (5, SPANS_MAX - 9)
