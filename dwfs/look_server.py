@@ -102,6 +102,7 @@ class LookServer:
             requesters=tuple(LATELY.requesters()),
             figures=measured.figures,
             exclusive=self.coherence.exclusive,
+            tasks=trio.lowlevel.current_statistics().tasks_living,
         )
 
     def _lasting(self) -> Iterable[Slow]:

@@ -89,6 +89,7 @@ class Look(msgspec.Struct, frozen=True, array_like=True):
     requesters: tuple[Requester, ...]
     figures: MountFigures
     exclusive: bool
+    tasks: int = 0  # of trio, that live
 
 
 def decode_question(body: bytes | bytearray) -> Question:

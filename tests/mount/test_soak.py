@@ -80,7 +80,7 @@ def test_one_byte_that_differs_is_seen(volume: Volume, loading: Loading) -> None
 
 
 def test_what_leaks_is_seen(volume: Volume) -> None:
-    """Descriptors of the daemon, and temporary files; nobody else is accused."""
+    """Descriptors and tasks of the daemon, and temporary files; nobody else is accused."""
     gauges = Gauges(volume, volume.data)
     folder = Path(f"/proc/{volume.daemon()}/fd")
     with ExitStack() as held:
@@ -93,7 +93,8 @@ def test_what_leaks_is_seen(volume: Volume) -> None:
             gauges.look(120.0 * number, 0)
     limits = {name: attrs.evolve(limit, warm_up_s=0.0) for name, limit in LIMITS.items()}
     found = leaks(gauges.measured, limits)
-    assert [line.partition(":")[0] for line in found] == ["dwd descriptors", "temporary files"], found
+    assert [line.partition(":")[0] for line in found] == ["dwd descriptors", "dwd tasks", "temporary files"], found
+    assert gauges.last("dwfs tasks") > 0
     for number in range(20):
         (volume.data / f"left{number}.tmp").unlink()
 

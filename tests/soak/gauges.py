@@ -1,4 +1,4 @@
-"""What is measured under a soak: memory, descriptors and threads of the processes, room on the disk, tmp files."""
+"""What is measured under a soak: memory, descriptors, threads and tasks of processes, room on the disk, tmp files."""
 
 import contextlib
 import os
@@ -8,7 +8,10 @@ from typing import Final
 import attrs
 
 from dwd.codec.memory import GIVE_BACK_S
+from dwd.model.errors import DwError
 from dwd.model.units import MIB
+from dwfs.asking import ask_mount, located
+from dwfs.slowness import Look
 from tests.mount.volume import Volume, rss_bytes
 from tests.soak.leaks import Limit, Sample
 
@@ -19,9 +22,11 @@ LIMITS: Final = {
     "dwd rss": Limit(64 * MIB, 24 * MIB, _WARM_UP_S, _BREATH_S),
     "dwd descriptors": Limit(20, 8, _WARM_UP_S),
     "dwd threads": Limit(20, 8, _WARM_UP_S),
+    "dwd tasks": Limit(20, 8, _WARM_UP_S),
     "dwfs rss": Limit(64 * MIB, 24 * MIB, _WARM_UP_S, _BREATH_S),
     "dwfs descriptors": Limit(20, 8, _WARM_UP_S),
     "dwfs threads": Limit(20, 8, _WARM_UP_S),
+    "dwfs tasks": Limit(20, 8, _WARM_UP_S),
     "disk beyond twice the live bytes": Limit(1024 * MIB, 512 * MIB),
     "temporary files": Limit(20, 8),
 }
@@ -42,10 +47,11 @@ class Gauges:
         for program, pid in pids.items():
             if pid is None:
                 continue
-            with contextlib.suppress(OSError, AssertionError):  # it has just ended
+            with contextlib.suppress(OSError, AssertionError, DwError):  # it has just ended
                 self._add(f"{program} rss", at, rss_bytes(pid), pid)
                 self._add(f"{program} descriptors", at, _descriptors(pid), pid)
                 self._add(f"{program} threads", at, len(os.listdir(f"/proc/{pid}/task")), pid)
+                self._add(f"{program} tasks", at, self._tasks(program), pid)
         used, temporary = footprint(self.home)
         self._add("disk beyond twice the live bytes", at, max(0.0, used - _LIVE_TIMES * live_bytes))
         self._add("temporary files", at, temporary)
@@ -54,6 +60,14 @@ class Gauges:
         """The newest value; 0 where nothing could be measured yet."""
         found = self.measured.get(name)
         return found[-1].value if found else 0.0
+
+    def _tasks(self, program: str) -> int:
+        """Those of trio, which only the process itself can count."""
+        if program == "dwd":
+            return int(self.volume.ask("statistics")["values"]["process.tasks"])
+        look = ask_mount(located(str(self.volume.path))[0])
+        assert isinstance(look, Look), "the mount does not answer"
+        return look.tasks
 
     def _add(self, name: str, at: float, value: float, life: int = 0) -> None:
         self.measured.setdefault(name, []).append(Sample(at, value, life))

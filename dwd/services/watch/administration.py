@@ -200,6 +200,7 @@ class Administration:
             "orphans.reaped": self.reaper.reaped,
             "garbage.segments_removed": self.garbage.segments_removed,
             "garbage.strays_removed": self.garbage.strays_removed,
+            "process.tasks": trio.lowlevel.current_statistics().tasks_living,
             "repacker.segments_written": self.repacker.segments_written,
             "repacker.bytes_moved": self.repacker.bytes_moved,
         }
