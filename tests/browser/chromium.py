@@ -28,6 +28,10 @@ _EVENTS: Final = frozenset({"Runtime.consoleAPICalled", "Runtime.exceptionThrown
 Json = dict[str, Any]
 
 
+class Navigated(AssertionError):
+    """The page was loaded anew while it was asked."""
+
+
 class Browser:
     """One page of one browser. Made by open_browser()."""
 
@@ -58,6 +62,8 @@ class Browser:
         while True:
             answer = self._next(deadline)
             if answer.get("id") == self._calls:
+                if "navigated" in answer.get("error", {}).get("message", ""):
+                    raise Navigated(answer)
                 assert "error" not in answer, answer
                 return dict(answer["result"])
             self._note(answer)
@@ -115,12 +121,18 @@ class Browser:
     def wait(self, expression: str, within_s: float = 20.0) -> float:
         """Until it is true; the seconds that it took."""
         begun = time.monotonic()
-        while not self.value(f"Boolean({expression})"):
+        while not self._is_true(expression):
             assert time.monotonic() - begun < within_s, (
                 f"not so within {within_s:g} s: {expression}\n{self.text('body')}"
             )
             time.sleep(_POLL_S)
         return time.monotonic() - begun
+
+    def _is_true(self, expression: str) -> bool:
+        try:
+            return bool(self.value(f"Boolean({expression})"))
+        except Navigated:
+            return False
 
 
 @contextmanager
