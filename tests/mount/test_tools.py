@@ -48,8 +48,8 @@ def test_python_library_by_tar_and_rsync(volume: Volume) -> None:
     shutil.copytree(
         library, source, symlinks=True, ignore=shutil.ignore_patterns("site-packages", "*.so", "__pycache__")
     )
-    count = sum(len(files) for _, _, files in os.walk(source))
-    assert count > 600
+    while (count := sum(len(files) for _, _, files in os.walk(source))) < 2000:  # Debian's comes without its tests
+        shutil.copytree(library, source / f"again{count}", symlinks=True, ignore=shutil.ignore_patterns("*.a", "*.so"))
     run("tar", "-C", source, "-cf", archive, ".")
     unpacked, back = volume.path / "unpacked", volume.path / "back"
     unpacked.mkdir()
