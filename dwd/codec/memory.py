@@ -18,6 +18,7 @@ Buffer: TypeAlias = bytes | bytearray | memoryview  # bytes that are not copied 
 
 _KEPT_MAX: Final = 2  # of one pool: what a burst once needed is not kept for ever
 _STAGED_MAX: Final = 24  # the shards of four segments of 4+2, which one mount has in the air
+_POOL_BYTES: Final = 48 * MIB  # a piece is not kept if as many of its length as are kept would be so much
 _HUGE_BYTES: Final = 2 * MIB  # of a huge page
 
 GIVE_BACK_S: Final = 60.0  # how long a process keeps what it freed and has no use for
@@ -88,7 +89,8 @@ class Scratches:
 
     def give_back(self, scratch: memoryview) -> None:
         """It is not used any more."""
-        self._free.append(scratch)
+        if len(scratch) * len(self._free) < _POOL_BYTES:
+            self._free.append(scratch)
 
     def lend(self, length: int) -> memoryview:
         """So many bytes, of any content, to be handed on: they come back when the last view of them is gone."""
