@@ -27,6 +27,7 @@ from dwfs.engine.ahead import Ahead
 from dwfs.engine.feeding import Feeder
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.orphans import Orphans
+from dwfs.tracing import KEPT
 
 _SETTLED_S: Final = 0.1  # from a grant until it counts
 _SENDING_MAX_S: Final = 14.0  # with the lifetime of the caches, within the time that the daemon gives a recall
@@ -65,6 +66,7 @@ class Listener:
             self._told = trio.Event()
             while self._tasks:
                 await self._tasks.popleft()()
+                KEPT.set(None)  # no operation: stores that the next one starts are traced as their own
 
     def holding(self) -> tuple[InodeNumber, ...]:
         """The orphans to name in Hello."""
