@@ -77,6 +77,8 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         made = msgspec.structs.replace(identity, made=True)
         node = await _build(folder, made, bricks, opened, options)
         stack.callback(node.bricks.close)
+        if found.held not in {None, identity}:
+            node.mounts.notices.append("bricks have changed places; each is taken for what it says: see `dwd brick ls`")
         if not identity.made:
             folder.put_identity(made)
             opened.mirrors.identity_changed(made)

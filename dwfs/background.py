@@ -46,7 +46,7 @@ def mount_in_background(mountpoint: Path, data: Path, arguments: list[str]) -> S
         DwError: it does not come to that.
     """
     log = data / LOG_NAME
-    log_is_new = not log.exists()
+    log_is_new, data_is_new = not log.exists(), not data.exists()
     receiving, sending = os.pipe()
     with os.fdopen(receiving, "rb", buffering=0) as pipe:
         try:
@@ -59,6 +59,9 @@ def mount_in_background(mountpoint: Path, data: Path, arguments: list[str]) -> S
             process.wait(_END_S_MAX)  # who tries again at once must not meet it
         if log_is_new and not started.fault:
             log.unlink(missing_ok=True)  # what it says is told here, and the folder may be anybody's
+            if data_is_new:
+                with contextlib.suppress(OSError):  # another has begun a volume in it
+                    data.rmdir()
         raise MountFailed(started.error, started.code, fault=started.fault)
     _check_mounted(mountpoint, log)
     return started

@@ -5,15 +5,21 @@ import os
 import shlex
 import shutil
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from dwd.codec.volume_identity import VolumeIdentity, decode_identity
+from dwd.model.errors import DwError
+from dwd.model.protection import parse_protection
+from dwd.model.units import MIB
 from dwfs.config import MountOptions, VolumeOptions
 from dwfs.mounts import CannotMount, MountPoint, check_not_taken, find_mount
 
 _FUSE_DEVICE: Final = Path("/dev/fuse")
 _FUSE_CONF: Final = Path("/etc/fuse.conf")
 _FOR_OTHERS: Final = "user_allow_other"  # in it: who is not root may allow others
+_IDENTITY_BYTES_MAX: Final = 1 * MIB
 _DEAD: Final = frozenset({errno.ENOTCONN, errno.ECONNABORTED})
 
 
@@ -75,6 +81,36 @@ def _is_dead(mountpoint: Path) -> bool:
 def _check_data(volume: VolumeOptions, mountpoint: Path) -> None:
     if volume.data.is_relative_to(mountpoint):
         raise CannotMount(f"the data folder {volume.data} lies in the mount point; choose another with --data")
+    identity = _identity_in(volume.data)
+    for brick in {*volume.brick_paths, *(() if identity is None else _bricks_of(identity, volume.data))}:
+        if brick.is_relative_to(mountpoint):
+            raise CannotMount(f"the brick {brick} lies in the mount point, which would hide it; mount elsewhere")
+
+
+def unheeded(volume: VolumeOptions) -> Iterator[str]:
+    """What was asked for that the volume is not: a daemon that runs already has not seen these options."""
+    identity = _identity_in(volume.data)
+    if identity is None:
+        return
+    if volume.protection is not None and parse_protection(volume.protection) != identity.protection:
+        yield f"--protection is for a new volume: this one was made with {identity.protection.name}; see `dwd protect`"
+    bricks = _bricks_of(identity, volume.data)
+    if volume.bricks not in {None, len(bricks)} or not bricks.issuperset(volume.brick_paths):
+        yield "--bricks and --brick are for a new volume: this one has other bricks; see `dwd brick ls`"
+
+
+def _identity_in(data: Path) -> VolumeIdentity | None:
+    """None: there is none, or the daemon will say what is wrong with it."""
+    try:
+        with (data / "identity").open("rb") as file:
+            return decode_identity(file.read(_IDENTITY_BYTES_MAX))
+    except (OSError, DwError):
+        return None
+
+
+def _bricks_of(identity: VolumeIdentity, data: Path) -> set[Path]:
+    """By their names alone: one may be a disk that hangs."""
+    return {data / place.path for place in identity.bricks}
 
 
 def _check_user(mountpoint: Path, options: MountOptions) -> None:

@@ -4,13 +4,17 @@ A volume in the making has its identity first, marked so: what a power cut inter
 """
 
 import logging
+import os
 import secrets
+import tempfile
 import time
 from collections.abc import Mapping, Sequence
+from itertools import permutations
 from pathlib import Path
 from typing import Final
 
 from dwd.adapters.brick_directory import BrickDirectory, create_brick, open_brick
+from dwd.adapters.brick_faults import brick_errors
 from dwd.adapters.brick_identity import check_unused
 from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.metadata_mirror import brick_at
@@ -31,13 +35,25 @@ def plan_volume(
     """What a new volume in a data folder will be; `tier`: what the tier that was named means. Nothing is made yet.
 
     Raises:
-        BadConfig: the protection needs more bricks than there are.
+        BadConfig: the protection needs more bricks than there are, or one lies in another.
         VolumeMismatch, BrickFault: a folder cannot become a brick.
     """
     identity = _plan_identity(bricks, paths, protection, tier)
     for place in identity.bricks:
         check_unused(data / place.path)
+    for inner, outer in permutations((path.resolve() for path in paths), 2):
+        if inner.is_relative_to(outer):
+            raise BadConfig(f"the bricks {inner} and {outer} lie one in the other and would be lost together")
+    for path in paths:
+        _check_can_be_made(path)
     return identity
+
+
+def _check_can_be_made(brick: Path) -> None:
+    """Once the identity names it, a mistyped brick cannot be taken back."""
+    there = next(folder for folder in (brick, *brick.parents) if os.path.lexists(folder))
+    with brick_errors(brick, "create the brick"):
+        tempfile.TemporaryFile(dir=there).close()
 
 
 def _plan_identity(

@@ -89,6 +89,7 @@ class Mounts:
         self._space = space
         self._mounts: dict[SessionId, Mount] = {}
         self.problems: Callable[[], Sequence[str]] = tuple  # what status has to say, for who mounts now
+        self.notices: list[str] = []  # what this start has found and put right: who mounts hears it, too
         self.loaded = trio.Event()  # before that nobody knows who was mounted: a Hello waits
         self._admission = trio.Lock()  # one Hello at a time: who is exclusive is decided once
         self._ended_at = 0.0  # when a session last ended
@@ -196,7 +197,7 @@ class Mounts:
             exclusive=mount.exclusive,
             orphans=tuple(self._orphans.held_by(mount.session)[:_ORPHANS_MAX]),
             available=self._space.room().available,
-            problems=_cut(self.problems()),
+            problems=_cut((*self.problems(), *self.notices)),
             measure_s=self.measures.every_s,
             tracing=self.tracing,
             lends=True,
