@@ -46,7 +46,7 @@ from dwfs.engine.orphans import Orphans
 from dwfs.handles import Handles
 from dwfs.heirs import given_up
 from dwfs.interrupting import Interrupter
-from dwfs.kernel import drop_pages, feed_pages
+from dwfs.kernel import NOTICES, drop_pages, feed_pages
 from dwfs.lately import LATELY
 from dwfs.lateness import Lateness, turns_of
 from dwfs.look_server import LookServer
@@ -172,8 +172,10 @@ def _interrupter(client: Client, patience: Patience, handles: Handles, mountpoin
 
 async def run(
     mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...]], None]
-) -> None:
+) -> str:
     """Mount, serve until unmounted or told to stop, and leave nothing unsent. `ready` hears what is wrong with it.
+
+    Returns what was lost and nobody has heard of, as a sentence; empty: nothing.
 
     Raises:
         DwError: it cannot be mounted.
@@ -195,9 +197,10 @@ async def run(
             await _serve(mountpoint, engine, partial(ready, welcome.problems), signals)
         if relay is not None:
             relay.end()  # told to stop before INIT came to libfuse
-        await _finish(engine)
+        loss = await _finish(engine)
         pyfuse3.close(unmount=True)
         nursery.cancel_scope.cancel()
+    return loss
 
 
 def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, engine: Engine) -> InitRelay | None:
@@ -220,6 +223,7 @@ async def _stop_at_signal(signals: AsyncIterator[int]) -> None:
     """At the first one, also if it came while the kernel was mounting."""
     number = await anext(signals)
     log.info("stopping: %s", signal.Signals(number).name)
+    await NOTICES.end()
     pyfuse3.terminate()
 
 
@@ -246,12 +250,14 @@ def _raise_read_ahead(device: str) -> None:
         log.info("read-ahead stays as it is: %s", error)
 
 
-async def _finish(engine: Engine) -> None:
-    """No request comes any more: send what is dirty, make it durable, say goodbye."""
+async def _finish(engine: Engine) -> str:
+    """No request comes any more: send what is dirty, make it durable, say goodbye. Returns as run() does."""
+    is_durable = False
     with trio.move_on_after(_LAST_FLUSH_S_MAX):
         try:
             await engine.flusher.drain()
             await engine.client.call(Barrier())
+            is_durable = True
             await engine.reporter.tell()
             await engine.reporter.tell_spans()
             await engine.client.call(Goodbye())
@@ -259,3 +265,6 @@ async def _finish(engine: Engine) -> None:
             log.error("the last of the data may not be durable: %s", error)  # noqa: TRY400  a Fault needs no traceback
     if engine.dirty.unstored_bytes:
         log.error("%d bytes could not be sent to the daemon and are lost", engine.dirty.unstored_bytes)
+    if lost := engine.flusher.lost_files():
+        return f"what was written to {lost} of its files could not be stored, and is lost"
+    return "" if is_durable else "its daemon did not confirm that the last changes are safe"

@@ -223,11 +223,15 @@ def _report(asking: socket.socket, until: float) -> DelaysReport | None:
 
 def shown_process(pid: int) -> str:
     """A process, with what keeps it if that can be seen."""
+    return f"process {pid}{_STATES.get(state_of(pid), '')}"
+
+
+def state_of(pid: int) -> str:
+    """The letter by which /proc says what a process does; empty: it is not to be seen."""
     try:
-        state = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()[0]
+        return Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()[0]
     except OSError:
-        return f"process {pid}"
-    return f"process {pid}{_STATES.get(state, '')}"
+        return ""
 
 
 def _answer_of(asking: socket.socket, until: float) -> bytes:

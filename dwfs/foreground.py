@@ -19,6 +19,7 @@ from dwd.wire.shown import shown_text
 from dwfs import app
 from dwfs.config import MountOptions, VolumeOptions
 from dwfs.mounts import claim, hold_lock
+from dwfs.preflight import unheeded
 
 _SETTINGS: Final = "dwd.toml"  # in the data folder
 _SETTINGS_BYTES_MAX: Final = MIB  # the daemon refuses a longer one
@@ -54,14 +55,15 @@ def mount_in_foreground(
 
     def ready(problems: tuple[str, ...]) -> None:
         claimed.close()
+        problems = (*unheeded(volume), *problems)
         if ready_fd is None:
             warn(problems)
         _tell(ready_fd, Started(os.getpid(), problems=problems))
 
     with claimed:
         claimed.callback(os.close, claim(mountpoint))
-        with hold_lock(mountpoint):
-            _run(mountpoint, volume, options, ready)
+        with hold_lock(mountpoint) as lock:
+            lock.write(_run(mountpoint, volume, options, ready).encode())
 
 
 @contextmanager
@@ -93,10 +95,10 @@ def warn(problems: Iterable[str]) -> None:
 
 def _run(
     mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...]], None]
-) -> None:
+) -> str:
     """Trio wraps what tasks raise in groups; a Refusal or Fault is one error, said once. What is left is a bug."""
     try:
-        trio.run(app.run, mountpoint, volume, options, ready)
+        return trio.run(app.run, mountpoint, volume, options, ready)
     except BaseExceptionGroup as group:
         errors, others = group.split(DwError)
         if others is not None and others.split(KeyboardInterrupt)[1] is None:

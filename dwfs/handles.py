@@ -77,6 +77,7 @@ class Handles:
         self._directories: dict[int, DirectoryHandle] = {}
         self._open: dict[InodeNumber, _OpenFile] = {}
         self._untold: dict[InodeNumber, int] = {}  # the errno of failures that are for who opens the file next
+        self.unheard: set[InodeNumber] = set()  # those of them that failed while closed, until an fsync tells
 
     def open_file(self, number: InodeNumber, flags: int, *, durable: bool, opener: int = 0, spell: int = 0) -> int:
         """Add an open file."""
@@ -155,6 +156,7 @@ class Handles:
         """Bytes of a file could not be stored; False when nobody has it open who could hear of it now."""
         shared = self._open.get(number)
         if shared is None:
+            self.unheard.add(number)
             self._keep(number, errno)
             return False
         shared.errors += 1
@@ -167,6 +169,7 @@ class Handles:
         if handle.errors_seen == shared.errors:
             return 0
         handle.errors_seen = handle.errors_hinted = shared.told = shared.errors
+        self.unheard.discard(handle.number)
         return shared.errno
 
     def hint_error(self, handle: FileHandle) -> int:
@@ -180,7 +183,9 @@ class Handles:
     def _keep(self, number: InodeNumber, errno: int) -> None:
         self._untold[number] = errno
         if len(self._untold) > _UNTOLD_MAX:
-            del self._untold[next(iter(self._untold))]
+            oldest = next(iter(self._untold))
+            del self._untold[oldest]
+            self.unheard.discard(oldest)
 
     def _add(self, table: dict[int, _Handle], handle: _Handle) -> int:
         fh = self._next

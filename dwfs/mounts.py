@@ -3,7 +3,8 @@
 The process of a mount keeps a lock on a file that is named after its mount point, so that `dwfs
 umount` can wait until everything is flushed: umount(2) itself does not. Each has a file of its own, which takes
 the name from the last one: that may be of a mount that was taken away with --lazy, and is in use for as long as
-it likes. So who unmounts opens the file before, and waits for that one.
+it likes. So who unmounts opens the file before, and waits for that one. If something was lost, the process leaves
+a sentence about it in the file.
 """
 
 import contextlib

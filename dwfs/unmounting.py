@@ -10,11 +10,13 @@ from pathlib import Path
 from typing import IO, Final
 
 from dwd.model.errors import Fault, Refusal
+from dwfs.aborting import abort_if_killed
 from dwfs.mounts import TYPES, MountPoint, NotMounted, find_mount, open_lock, processes_that_see, wait_until_free
 
 _FLUSH_S_MAX: Final = 330.0  # what app gives the last flush, and a little
 _ELSEWHERE_S: Final = 10.0  # that a flush may take before anybody looks for another reason: it begins after a second
 _NAMED_MAX: Final = 3
+_LOSS_BYTES_MAX: Final = 1024
 _BUSY_S_MAX: Final = 1.0
 _BUSY_PAUSE_S: Final = 0.05
 
@@ -37,21 +39,30 @@ class HeldElsewhere(Fault):
     code = "held-elsewhere"
 
 
+class WritesLost(Fault):
+    """It is unmounted, and not all that was written to it is known to be safe."""
+
+    code = "writes-lost"
+
+
 def unmount(mountpoint: Path, *, lazy: bool) -> None:
     """Unmount, and wait until what was written is safe.
 
     Raises:
-        NotMounted, MountBusy, StillFlushing, HeldElsewhere: with what to do.
+        NotMounted, MountBusy, StillFlushing, HeldElsewhere, WritesLost: with what to do.
     """
     mount = find_mount(mountpoint)
     if mount is None or mount.type not in TYPES:
         what = "nothing is mounted there" if mount is None else f"a file system of type {mount.type} is mounted there"
         raise NotMounted(f"{mountpoint}: {what}; `findmnt -t fuse.dwfs` lists the mounts of dwfs")
+    abort_if_killed(mount)
     lock = open_lock(mountpoint)  # now: as soon as it is unmounted, somebody may mount there again
     with lock or contextlib.nullcontext():
         _while_busy(partial(_fusermount, mountpoint, lazy=lazy))
         if not lazy and lock is not None:
             _wait(lock, mount)
+            if loss := lock.read(_LOSS_BYTES_MAX).decode(errors="replace"):
+                raise WritesLost(f"{mountpoint} is unmounted, but {loss}; see dwfs.log in {mount.source}")
 
 
 def _wait(lock: IO[bytes], mount: MountPoint) -> None:

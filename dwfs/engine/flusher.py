@@ -170,6 +170,10 @@ class Flusher:
         finally:
             self._draining -= 1
 
+    def lost_files(self) -> int:
+        """How many would lack bytes if the mount ended now, without any program having been told."""
+        return len(self._handles.unheard | {file.number for file in self._dirty if file.bytes})
+
     async def send_closed(self) -> None:
         """Return when all that was written and closed before now is stored; who writes meanwhile is not waited for."""
         files = {file.number: file for file in self._dirty}

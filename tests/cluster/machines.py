@@ -29,7 +29,17 @@ from dwd.wire.admin import SOCKET_NAME, Failed
 from dwd.wire.verbs import STATISTICS, STOP, StatisticsRequest, StopRequest
 from tests.cluster.disks import SmallDisk
 from tests.cluster.networks import Networks
-from tests.mount.volume import asked, dwd, dwfs, environment, is_alive, mounts_below, run, wait_until, wait_until_ended
+from tests.mount.volume import (
+    asked,
+    dwd,
+    environment,
+    is_alive,
+    mounts_below,
+    run,
+    umount,
+    wait_until,
+    wait_until_ended,
+)
 
 _WRONG: Final = re.compile(r"\b(?:ERROR|CRITICAL)\b|^Traceback|^\s+\| *Traceback|Exception ignored")
 _MNT_DETACH: Final = 2
@@ -177,7 +187,7 @@ class Machine:
     def unmount(self) -> None:
         """Unmount as `dwfs umount` does it."""
         if self.mount_pid is not None:
-            dwfs("umount", self.path)
+            umount(self.path)
             wait_until_ended(self.mount_pid, 10)
             self.mount_pid = None
 

@@ -12,9 +12,10 @@ from pathlib import Path
 import attrs
 import pytest
 
+from dwfs.asking import state_of
 from tests.mount import crash_load
 from tests.mount.crash_load import Board, Verdict
-from tests.mount.volume import Volume, dwfs, environment, wait_until
+from tests.mount.volume import Volume, dwfs, environment, wait_until, wait_until_ended
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
 
@@ -103,6 +104,16 @@ def load(volume: Volume) -> Iterator[Load]:
     made.board.close()
 
 
+def _kill_at_work(pid: int) -> int:
+    """Kill a process right after its loop was seen running: an operation in flight may be with the mount alone."""
+    deadline = time.monotonic() + 30
+    while state_of(pid) not in {"R", "D"}:
+        assert time.monotonic() < deadline, "the daemon does nothing"
+    os.kill(pid, signal.SIGKILL)
+    wait_until_ended(pid, 10)
+    return pid
+
+
 def _assert_nothing_lost(verdicts: list[Verdict]) -> None:
     problems = [problem for verdict in verdicts for problem in verdict.problems]
     assert not problems, "\n".join(problems[:20])
@@ -130,7 +141,7 @@ def test_daemon_killed_at_random_moments(volume: Volume, load: Load) -> None:
         done, promises = load.done, load.promises
         time.sleep(chance.uniform(0, _PAUSE_S_MAX))
         load.wait_until_busy(since_done=done, since_promises=promises)
-        killed = volume.kill_daemon()
+        killed = _kill_at_work(volume.daemon())
         daemons.add(volume.wait_for_another_daemon(killed))
     load.finish()
     assert len(daemons) == _KILLS + 1

@@ -154,7 +154,39 @@ def test_bad_options(arguments: list[str], code: int, fragments: list[str], unmo
     error = json.loads(done.stdout)["error"]
     assert done.returncode == code
     assert all(fragment in error["message"] for fragment in fragments)
-    assert not (unmounted.data / "identity").exists()
+    assert not unmounted.data.exists()
+
+
+@pytest.mark.parametrize(
+    ("second", "code", "fragment"),
+    [("mnt/b", REFUSED, "would hide it"), ("a/b", REFUSED, "one in the other"), ("/proc/b", FAULT, "/proc/b")],
+)
+def test_a_brick_in_a_wrong_place(second: str, code: int, fragment: str, unmounted: Volume) -> None:
+    """No volume is begun, so the command can be put right."""
+    root = unmounted.root
+    _assert_refused(_mount(unmounted, "--brick", root / "a", "--brick", root / second, root / "mnt"), code, fragment)
+    assert not (root / "a").exists()
+    unmounted.announce(fragment)
+    unmounted.mount("--brick", str(root / "a"), "--brick", str(root / "b"), "--protection", "Replica2")
+
+
+def test_options_that_a_running_daemon_has_not_seen(volume: Volume) -> None:
+    """Who asks for another volume than there is must not believe that he has it."""
+    volume.unmount()
+    done = _mount(volume, "--protection", "Replica3", "--bricks", "3", volume.root / "mnt")
+    dwfs("umount", volume.root / "mnt")
+    assert "warning: --protection is for a new volume: this one was made with 4+2" in done.stderr
+    assert "warning: --bricks and --brick are for a new volume" in done.stderr
+
+
+def test_umount_tells_of_what_was_lost(unmounted: Volume) -> None:
+    """A program that has closed its file cannot be told any more."""
+    path = unmounted.mount("--bricks", "1", "--protection", "None", "-o", "timeout=2")
+    unmounted.announce("brick|are lost")
+    (unmounted.data / "bricks" / "0").rename(unmounted.root / "away")
+    (path / "file").write_bytes(bytes(512 << 10))
+    done = dwfs("umount", unmounted.mounts.pop().path, check=False)
+    _assert_refused(done, FAULT, "is unmounted, but what was written to 1 of its files", "[writes-lost]")
 
 
 def test_data_folder_of_something_else(unmounted: Volume) -> None:
@@ -212,6 +244,10 @@ def test_bricks_that_are_not_as_they_were(damage: str, volume: Volume) -> None:
             run("mount", "--bind", first, first)
             run("mount", "-o", "remount,ro,bind", first)
     volume.announce("brick")
+    said = _mount(volume)
+    dwfs("umount", volume.root / "mnt")
+    assert said.returncode == 0
+    assert ("have changed places" if damage == "swapped" else str(first)) in said.stderr
     volume.mount()
     assert (volume.path / "file").read_bytes() == content
     status = volume.ask("status")

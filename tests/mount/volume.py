@@ -83,6 +83,12 @@ def dwfs(*argv: object, check: bool = True, env: dict[str, str] | None = None) -
     return run(sys.executable, "-m", "dwfs", *argv, check=check, env=env)
 
 
+def umount(path: Path, *arguments: str) -> None:
+    """As `dwfs umount` does it. A loss is an error in the log, too: the test fails by that, unless it announces it."""
+    done = dwfs("umount", *arguments, path, check=False)
+    assert not done.returncode or "[writes-lost]" in done.stderr, f"umount ended with {done.returncode}\n{done.stderr}"
+
+
 def dwd(*argv: object, check: bool = True, env: dict[str, str] | None = None) -> Completed:
     """The command dwd."""
     return run(sys.executable, "-m", "dwd", *argv, check=check, env=env)
@@ -218,7 +224,7 @@ class Volume:
         """Unmount as `dwfs umount` does it; that its process has ended belongs to it."""
         mount = self.mounts[at]
         try:
-            dwfs("umount", *arguments, mount.path)
+            umount(mount.path, *arguments)
         except subprocess.TimeoutExpired:
             raise AssertionError(f"umount hangs; {_whereabouts(mount.pid)}") from None
         wait_until_ended(mount.pid, 5)
@@ -317,7 +323,7 @@ class Volume:
     def _ending(self) -> Iterator[str]:
         for mount in reversed(self.mounts):
             try:
-                dwfs("umount", mount.path)
+                umount(mount.path)
                 wait_until_ended(mount.pid, 5)
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 yield f"umount {mount.path}: {error}"

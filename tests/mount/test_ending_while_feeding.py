@@ -1,0 +1,54 @@
+"""A mount that ends while it gives pages to the kernel leaves nobody waiting for ever."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.mount.volume import Volume, dwfs, mounts_below, wait_until, wait_until_ended
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+_PAGES = 32 << 10
+_READERS = f"""
+import contextlib, os, random, sys, threading
+file = os.open(sys.argv[1], os.O_RDONLY)
+os.posix_fadvise(file, 0, 0, os.POSIX_FADV_RANDOM)
+def read():
+    with contextlib.suppress(OSError):
+        while True:
+            os.pread(file, 4096, random.randrange({_PAGES}) * 4096)
+            os.posix_fadvise(file, random.randrange({_PAGES}) * 4096, 4096, os.POSIX_FADV_DONTNEED)
+for _ in range(64):
+    threading.Thread(target=read).start()
+"""
+
+
+def _waits_for_a_page(pid: int) -> bool:
+    try:
+        places = [(task / "wchan").read_text() for task in Path(f"/proc/{pid}/task").iterdir()]
+    except (FileNotFoundError, ProcessLookupError):  # a thread has ended
+        return False
+    return any("folio" in place or "page" in place for place in places)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_readers_get_an_error(number: signal.Signals, volume: Volume) -> None:
+    """By itself where the mount was asked to end; by `dwfs umount` where it was killed."""
+    (volume.path / "file").write_bytes(os.urandom(4096) * _PAGES)
+    volume.remount()
+    readers = subprocess.Popen([sys.executable, "-c", _READERS, volume.path / "file"])
+    try:
+        wait_until(lambda: _waits_for_a_page(volume.pid), "the mount waits for a page that is being read", 60)
+        mount = volume.mounts.pop()
+        os.kill(mount.pid, number)
+        wait_until_ended(mount.pid, 30)
+        if number == signal.SIGKILL:
+            dwfs("umount", "--lazy", mount.path)
+        assert readers.wait(30) == 0
+    finally:
+        readers.kill()
+    assert not mounts_below(volume.root)
