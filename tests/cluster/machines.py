@@ -97,9 +97,9 @@ class Machine:
     def _there(self) -> list[str]:
         return [] if self.network is None else ["nsenter", f"--net=/var/run/netns/{self.network}"]
 
-    def init(self) -> None:
+    def init(self, *options: str) -> None:
         """Make it the first node."""
-        dwd("init", "--data", self.data, "--name", self.name, "--listen", self.address, *self._bricks())
+        dwd("init", "--data", self.data, "--name", self.name, "--listen", self.address, *options, *self._bricks())
 
     def join(self, token: str) -> None:
         """Make it one more."""
@@ -220,10 +220,10 @@ class Cluster:
         self.machines.append(made)
         return made
 
-    def begin(self, count: int) -> None:
-        """Make and run so many nodes, and wait until they are voters."""
+    def begin(self, count: int, *options: str) -> None:
+        """Make and run so many nodes, and wait until they are voters. `options`: of `dwd init`."""
         first = self.machine()
-        first.init()
+        first.init(*options)
         first.serve()
         for _ in range(count - 1):
             made = self.machine()

@@ -12,16 +12,12 @@ from typing import Final
 
 import attrs
 
-_SUBNET: Final = "10.213.7"
+_ROUTER: Final = 254  # the number of the switch itself
 _NOWHERE: Final = "02:0d:57:ff:ff:ff"
 
 
 def _ip(*argv: str, check: bool = True) -> None:
     subprocess.run(["ip", *argv], check=check, capture_output=True)
-
-
-def _address(number: int) -> str:
-    return f"{_SUBNET}.{number}"
 
 
 def _card(number: int) -> str:
@@ -43,7 +39,14 @@ class Networks:
     """A switch, and who hangs on it; nodes are numbered from 1."""
 
     nodes: list[str] = attrs.field(factory=list)
-    _prefix: str = attrs.field(factory=lambda: f"dwt{os.getpid()}")
+    subnet: int = 7  # the third byte of its addresses: switches that are connected have one each
+
+    @property
+    def _prefix(self) -> str:
+        return f"dwt{os.getpid()}s{self.subnet}"
+
+    def _address(self, number: int) -> str:
+        return f"10.213.{self.subnet}.{number}"
 
     @property
     def _hub(self) -> str:
@@ -63,10 +66,21 @@ class Networks:
         _ip("netns", "add", name)
         _ip("-n", self._hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", name)
         _ip("-n", self._hub, "link", "set", port, "master", "switch", "up")
-        _ip("-n", name, "addr", "add", f"{_address(number)}/24", "dev", "eth0")
+        _ip("-n", name, "addr", "add", f"{self._address(number)}/24", "dev", "eth0")
         _ip("-n", name, "link", "set", "eth0", "address", _card(number), "up")
         _ip("-n", name, "link", "set", "lo", "up")
-        return name, _address(number)
+        return name, self._address(number)
+
+    def route_by(self, device: str) -> None:
+        """What its nodes send to other subnets goes into this device, which is the switch's from now on."""
+        _ip("link", "set", device, "netns", self._hub)
+        _ip("-n", self._hub, "link", "set", device, "up")
+        _ip("-n", self._hub, "link", "set", "switch", "address", _card(_ROUTER))  # else it changes with its ports
+        _ip("-n", self._hub, "addr", "add", f"{self._address(_ROUTER)}/24", "dev", "switch")
+        _ip("-n", self._hub, "route", "add", "default", "dev", device)
+        _ip("netns", "exec", self._hub, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
+        for name in self.nodes:
+            _ip("-n", name, "route", "add", "default", "via", self._address(_ROUTER))
 
     def cut(self, number: int) -> None:
         """A node hears nobody, and nobody hears it; no connection is told."""
@@ -85,8 +99,8 @@ class Networks:
         self._send(sender, receiver, _card(receiver))
 
     def _send(self, sender: int, receiver: int, card: str) -> None:
-        name = self.nodes[sender - 1]
-        _ip("-n", name, "neigh", "replace", _address(receiver), "lladdr", card, "nud", "permanent", "dev", "eth0")
+        name, address = self.nodes[sender - 1], self._address(receiver)
+        _ip("-n", name, "neigh", "replace", address, "lladdr", card, "nud", "permanent", "dev", "eth0")
 
     def end(self) -> None:
         """Take all away."""

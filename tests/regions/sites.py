@@ -32,10 +32,9 @@ class Site(Machine):
     def __attrs_post_init__(self) -> None:
         self.wire = Wire(self.port)
 
-    def init(self) -> None:
+    def init(self, *options: str) -> None:
         """Make its volume."""
-        where = ("--listen", self.address, "--address", f"127.0.0.1:{self.wire.port}", "--region", self.name)
-        dwd("init", "--data", self.data, "--name", self.name, *where, *self._bricks())
+        super().init("--address", f"127.0.0.1:{self.wire.port}", "--region", self.name, *options)
 
     def serve(self) -> None:
         """Run its daemon, unless its mount was quicker. Three of them begin on two cores, with their mounts."""
