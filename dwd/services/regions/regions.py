@@ -134,9 +134,9 @@ class Regions:
 
     @property
     def name(self) -> str:
-        """What this region was called when its node was made; empty: nothing."""
-        node = self.metadata.state.find_node(self.identity.node)
-        return "" if node is None or node.region == _UNSAID else node.region
+        """What this region was called when its nodes were made, by the first that said it; empty: nothing."""
+        said = (one.region for one in self.metadata.state.nodes() if one.is_present and one.region != _UNSAID)
+        return next(said, "")
 
     def addresses(self, first: str = "") -> tuple[str, ...]:
         """Where nodes of this region listen."""
