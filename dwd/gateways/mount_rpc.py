@@ -39,6 +39,7 @@ _SLOW_MAX: Final = 32  # requests that wait for disks, or until the state is kno
 _HELD_BYTES_MAX: Final = 48 * MIB  # that they bring or will bring: more than the four segments of one mount
 _OUTBOX_BYTES_MAX: Final = 4 * MIB  # replies that are not sent yet
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
+_NOT_AT_HOME: Final = Refused(errno.EROFS)
 _Query: TypeAlias = tuple[Frame, wire.Request]
 _GROWING: Final = (MakeNode, Link, SetXattr, LeaveWhiteout)  # refused when metadata has no room; removing never is
 
@@ -350,8 +351,8 @@ class MountConnection:
         writer = self._services.writer
 
         def done(outcome: Outcome) -> None:
-            if isinstance(outcome, Refused):
-                self._answer(frame.correlation, failed(NamespaceRefusal(outcome.number)))
+            if isinstance(outcome, Refused) or outcome.value:  # it counts files whose home is elsewhere
+                self._answer(frame.correlation, _changed(outcome if isinstance(outcome, Refused) else _NOT_AT_HOME))
                 return
             reply = wire.Stored(outcome.inodes, self._services.space.room().available)
             if _changes(request.files) and self._services.levels.is_far(outcome):

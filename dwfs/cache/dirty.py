@@ -4,6 +4,7 @@ Each file has ranges that wait and flights that are under way. A read sees the b
 flight, then what waits; a flight's bytes stay readable until it has landed. Two flights of one file
 never overlap, so the order in which they land does not matter. plan() packs ranges of many files,
 in the order in which they became dirty, into flights of at most one segment; bytes of one flight have one protection.
+All files of a flight are of one realm, for it goes to one region: the home of that realm.
 
 Bound: BYTES_MAX, what waits and what flies together; a writer who would exceed it waits (engine.flusher).
 """
@@ -17,6 +18,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.protection import Protection
+from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import KIB, MIB
 from dwd.namespace.commands import FileData
 from dwfs.cache.ranges import Piece, Ranges
@@ -63,6 +65,7 @@ class DirtyFile:
     held: int = 0  # an fsync sends this file itself
     is_gone: bool = False  # it was removed, and nobody has it open
     protection: Protection | None = None  # as the daemon last told it: a segment holds bytes of one protection
+    realm: RealmId = ROOT_REALM  # likewise
 
     @property
     def end(self) -> int:
@@ -136,6 +139,7 @@ class Dirty:
         now: float,
         mtime: int,
         protection: Protection | None = None,
+        realm: RealmId = ROOT_REALM,
     ) -> None:
         """Bytes were written; `now` is trio's clock, whose zero is anywhere; the rest is the file's."""
         file = self._file(number)
@@ -146,11 +150,14 @@ class Dirty:
         if file.since is None:
             file.since = now
         file.mtime, file.mtime_waits = mtime, True
-        file.protection = protection
+        file.protection, file.realm = protection, realm
 
-    def touch(self, number: InodeNumber, *, atime: int | None = None, mtime: int | None = None) -> None:
+    def touch(
+        self, number: InodeNumber, *, atime: int | None = None, mtime: int | None = None, realm: RealmId = ROOT_REALM
+    ) -> None:
         """A time that may be sent late."""
         file = self._file(number)
+        file.realm = realm
         if atime is not None:
             file.atime, file.atime_waits = atime, True
         if mtime is not None:
@@ -218,6 +225,8 @@ class Dirty:
             if room <= 0 or places <= 0:
                 break
             if lead is not None and len(file.waiting) and file.protection != lead.protection:
+                continue
+            if cargo and file.realm != cargo[0].file.realm:
                 continue
             load = self._load(file, room, places)
             if load is not None:

@@ -135,6 +135,7 @@ class Files:
             now=trio.current_time(),
             mtime=stamp(),
             protection=inode.protection,
+            realm=inode.realm,
         )
         self._flusher.written()
         handle.atime_due = True
@@ -203,7 +204,7 @@ class Files:
                 done = await self._client.mutate(SetAttributes(number, mode=mode, size=0, privileged=privileged))
                 self._inodes.learn_changed(done.inodes, asked)
             return
-        self._dirty.touch(number, mtime=stamp())
+        self._dirty.touch(number, mtime=stamp(), realm=inode.realm)
         self._flusher.written()
 
     async def _read(self, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
@@ -245,7 +246,7 @@ class Files:
     def _note_atime(self, inode: Inode) -> None:
         shown, now = self._inodes.shown(inode), stamp()
         if self._strict_atime or atime_is_due(shown.atime, shown.mtime, shown.ctime, now):
-            self._dirty.touch(inode.number, atime=now)
+            self._dirty.touch(inode.number, atime=now, realm=inode.realm)
             self._flusher.written()
 
     async def _drop_privileges(self, inode: Inode) -> None:

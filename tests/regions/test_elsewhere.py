@@ -6,7 +6,7 @@ import time
 import pytest
 
 from tests.cluster.machines import timed
-from tests.mount.volume import wait_until
+from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
 pytestmark = pytest.mark.mount
@@ -47,3 +47,21 @@ def test_changes_are_forwarded_and_come_back(two: tuple[Site, Site]) -> None:
     home.wire.end()
     away.wire.end()
     assert timed(away.unmount) < 10, "when files were read last need not be known anywhere else"
+
+
+def test_bytes_of_two_homes_at_once(two: tuple[Site, Site]) -> None:
+    """A mount sends in the background what several files have: each file's bytes go to its own home."""
+    home, away = two
+    here, there = home.mount(), away.mount()
+    (here / "ours").mkdir()
+    durably(here / "theirs", b"")
+    for path in ("/ours", "/"):
+        home.ask("geo writes", path, "forward")
+    wait_until(lambda: away.ask("geo ls")["realms"] == home.ask("geo ls")["realms"], "it is known", 30)
+    away.ask("region promote", "--path", "/ours")
+    with (there / "ours/file").open("wb", 0) as ours, (there / "theirs").open("r+b", 0) as theirs:
+        ours.write(b"ours")
+        theirs.write(b"theirs")
+        wait_until((here / "theirs").read_bytes, "it was sent", 30)
+        os.fsync(ours.fileno())
+    assert wait_until_same(there, here)["ours/file"][-1] == b"ours"
