@@ -6,7 +6,7 @@ no command before its bytes are here. What is on its way is bounded, in rows and
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Final, TypeAlias
 
@@ -75,8 +75,12 @@ class _Row:
 class Pull:
     """One other region, from one look at our state on until that says something unexpected."""
 
-    def __init__(self, cursor: LogIndex, *, without_bytes: bool = False) -> None:
-        """`without_bytes`: only commands are wanted, by a witness."""
+    def __init__(self, cursor: LogIndex, *, without_bytes: bool = False, until: LogIndex | None = None) -> None:
+        """`without_bytes`: only commands are wanted, by a witness.
+
+        `until`: a whole sync brings all up to there but the changes of active-active realms; only these are wanted.
+        """
+        self.until = until
         self.cursor = cursor
         self._without_bytes = without_bytes
         self.is_over = False  # begin another, from what the state says
@@ -86,19 +90,28 @@ class Pull:
         self._logging = False
         self._failures = 0
 
-    def next(self) -> list[Effect]:
-        """What is to be begun now. Each is answered, once, by one of the methods below."""
+    @property
+    def unlogged(self) -> Iterator[Shipped]:
+        """What has come, and is not in our state yet."""
+        return (row.entry for row in self._rows if row.entry is not None)
+
+    def next(self, waits: Callable[[Shipped], bool] = lambda _: False) -> list[Effect]:
+        """What is to be begun now. Each is answered, once, by one of the methods below.
+
+        `waits`: whether something of a third region has to be here before a command.
+        """
         if self.is_over or self.rest_s:
             return []
         effects: list[Effect] = [*self._fetches()]
-        rows = () if self._logging else tuple(_at_once(_ready(self._rows)))
+        rows = () if self._logging else tuple(_at_once(_ready(self._rows, waits)))
         if rows:
             self._logging = True
             entries = tuple(row.entry for row in rows if row.entry is not None)
             effects.append(Log(self.cursor, entries, rows[-1].upto))
-        if self._asked is None and len(self._rows) < ROWS_MAX:
-            self._asked = self._rows[-1].upto if self._rows else self.cursor
-            effects.append(Ask(self._asked))
+        last = self._rows[-1].upto if self._rows else self.cursor
+        if self._asked is None and len(self._rows) < ROWS_MAX and last != self.until:
+            self._asked = last
+            effects.append(Ask(last))
         return effects
 
     def _fetches(self) -> Iterator[Fetch]:
@@ -117,6 +130,9 @@ class Pull:
         if after != self._asked:
             return
         self._asked, self._failures = None, 0
+        if self.until is not None:
+            upto = self.until if upto == after else min(upto, self.until)
+            entries = [entry for entry in entries if entry.meant is not None and entry.index <= upto]
         for entry in entries:
             is_there = bytes_of(entry) and not self._without_bytes
             self._rows.append(_Row(entry.index, entry, _Bytes.THERE if is_there else _Bytes.HERE))
@@ -141,6 +157,7 @@ class Pull:
         while self._rows and self._rows[0].upto <= cursor:
             self._rows.popleft()
         self.cursor = cursor
+        self.is_over |= cursor == self.until
 
     def failed(self, effect: Ask | Fetch) -> None:
         """It could not be done: it is tried again after a rest, which is longer each time."""
@@ -165,10 +182,10 @@ def bytes_of(entry: Shipped) -> int:
     return operation.segment.length if isinstance(operation, StoreData) and operation.segment is not None else 0
 
 
-def _ready(rows: Iterable[_Row]) -> Iterator[_Row]:
-    """Those at the front whose bytes are here."""
+def _ready(rows: Iterable[_Row], waits: Callable[[Shipped], bool]) -> Iterator[_Row]:
+    """Those at the front whose bytes are here, and all else that they need."""
     for row in rows:
-        if row.bytes is not _Bytes.HERE:
+        if row.bytes is not _Bytes.HERE or (row.entry is not None and waits(row.entry)):
             return
         yield row
 

@@ -370,7 +370,7 @@ class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=35):
 
 
 class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
-    """Rows of a whole sync, put as another region has them. From the first to the last, nothing is replicated."""
+    """Rows of a whole sync, put as another region has them. From the first to the last, its realms stand still."""
 
     region: RegionId
     upto: LogIndex  # of that region's log: when it had them so
@@ -382,7 +382,7 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     holes: tuple[tuple[InodeNumber, int, int], ...] = ()  # (file, start, end): cut out before the data is laid
     data: StoreData | None = None  # in a segment of ours
     realms: tuple[PutRealm, ...] = ()  # in the first and the last: all that it knows
-    seen: Seen = ()  # in the last: what that region had of others
+    seen: Seen = ()  # in the first and the last: what that region had of others
 
 
 OfAgreement: TypeAlias = Promise | CastVote | EndVoting | Confirm | SettleConflict  # what no region decides alone

@@ -28,7 +28,6 @@ from dwd.namespace.changes import Change, meant, named, pieces_of, source_of, st
 from dwd.namespace.commands import FileData, MakeNode, Shippable, Shipped, StoreData
 from dwd.namespace.merge_rows import ChangeRecord, HeardRecord
 from dwd.namespace.outcomes import Done
-from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Confirm
 from dwd.namespace.resolving import Turn
 from dwd.namespace.state import State
@@ -64,19 +63,18 @@ def as_it_is_called(state: State, operation: Shippable) -> Shippable:
     return operation if now == called else replace(operation, **now)
 
 
-def is_deliverable(state: State, origin: RegionId, entry: Shipped) -> bool:
-    """Whether all is here that its region had seen when it made this: else it has to wait, and all behind it."""
-    realms = region_rows.realms(state).values()
-    if any(region.torn for realm in realms if realm.merges for region in _home(state, realm.home)):
-        return False  # rows of a whole sync are on their way
+def copied_from(state: State) -> set[RegionId]:
+    """The homes from which rows of such realms are to come by a whole sync: until then no change finds its place."""
+    return {one.home for one in region_rows.realms(state).values() if one.merges and region_rows.is_copied(state, one)}
+
+
+def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
+    """The regions of which we lack what another had seen when it made this: it has to wait, and all behind it."""
+    if entry.meant is None:
+        return set()
     have = dict(taking_over.seen(state))
-    me = state.volume.region
-    return all(have.get(region, 0) >= index for region, index in entry.seen if region not in {origin, me})
-
-
-def _home(state: State, region: RegionId) -> list[RegionRecord]:
-    found = region_rows.find_region(state, region)
-    return [] if found is None else [found]
+    lacking = {region for region, index in entry.seen if have.get(region, 0) < index}
+    return copied_from(state) or lacking - {origin, state.volume.region}
 
 
 def is_ahead(entry: Shipped, now: int) -> bool:
@@ -345,9 +343,15 @@ def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
     """All rows are as another region had them: what we remember is in them, and what others did up to what it had."""
     for key, raw in list(state.store.range(*keys.table(b"L"))):
         _forget(state, key, keys.stamp_of(key), merge_rows.CHANGE.decode(raw))
+    homes = {one.home for one in region_rows.realms(state).values()}
+    had = taking_over.seen(state)
     for region, index in its:
+        if region in {origin, state.volume.region, *copied_from(state)}:
+            continue
+        if region in homes and index > dict(had).get(region, 0):
+            taking_over.tear(state, region, had)  # what it did at home meanwhile was not in these rows
         known = region_rows.find_region(state, region)
-        if known is not None and region not in {origin, state.volume.region} and not known.torn:
+        if known is not None:
             region_rows.put_region(state, replace(known, changed=state.index, applied=index))
 
 

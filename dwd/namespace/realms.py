@@ -76,8 +76,9 @@ def is_taken_here(state: State, realm: RealmRecord) -> bool:
     """Whether users of this region may change what is in it; not while a whole sync puts other rows in their place."""
     if realm.closed or realm.home == state.volume.region:
         return not realm.closed
-    home = region_rows.find_region(state, realm.home) if realm.mode is RealmMode.ACTIVE_ACTIVE else None
-    return home is not None and not home.torn and not region_rows.is_witness(state)
+    if realm.mode is not RealmMode.ACTIVE_ACTIVE:
+        return False
+    return not (region_rows.is_copied(state, realm) or region_rows.is_witness(state))
 
 
 def check_one_realm(state: State, operation: Shippable) -> RealmId:

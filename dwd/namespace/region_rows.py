@@ -60,6 +60,12 @@ def put_realm(state: State, record: RealmRecord) -> None:
     state.put(keys.realm(record.id), records.REALM.encode(record))
 
 
+def is_copied(state: State, realm: RealmRecord) -> bool:
+    """Whether a whole sync is to put its home's rows in the place of ours; of an active-active realm that is rare."""
+    home = find_region(state, realm.home)
+    return home is not None and home.torn and not (realm.merges and home.merging)
+
+
 def realm_of(state: State, number: InodeNumber) -> RealmId:
     """The realm of an inode; what is not here is nobody's, which is the root's."""
     inode = state.find_inode(number)

@@ -58,7 +58,7 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
         raise NamespaceRefusal(errno.ENOENT)
     if region_rows.is_witness(state):
         return witnessing.keep(state, origin, op)
-    if origin.torn or op.after != origin.applied or op.upto <= op.after:
+    if (origin.torn and not _only_merges(state, op)) or op.after != origin.applied or op.upto <= op.after:
         return Done(value=origin.applied)
     _check(state, op)
     came, now = _Came(), state.time
@@ -66,7 +66,7 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
     merged: list[Shipped] = []  # a run of changes that have their places among ours
     for entry in op.entries:
         if entry.meant is not None:
-            if not merging.is_deliverable(state, op.region, entry):
+            if merging.awaited(state, op.region, entry):
                 at = LogIndex(entry.index - 1)
                 break
             merged.append(entry)
@@ -86,6 +86,12 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
     state.time, state.origin = now, NO_REGION
     _arrive(state, op.region, at, came)
     return Done(tuple(came.inodes.values()), tuple(came.orphans), at)
+
+
+def _only_merges(state: State, op: Replicate) -> bool:
+    """Whether it is what goes with a whole sync: the changes of active-active realms, without all others."""
+    is_taken = merging.has_merging(state) and not merging.copied_from(state)
+    return is_taken and all(entry.meant is not None for entry in op.entries)
 
 
 def _merge(state: State, origin: RegionId, entries: list[Shipped], dispatch: Dispatch, came: _Came) -> None:

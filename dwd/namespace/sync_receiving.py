@@ -17,7 +17,7 @@ from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RealmId, RegionId
-from dwd.namespace import keys, records, region_rows
+from dwd.namespace import keys, merging, records, region_rows
 from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
@@ -38,7 +38,17 @@ class Fetch:
     pieces: tuple[Piece, ...]
 
 
-Step: TypeAlias = Wanted | Fetch | Transfer  # ask and send back the Portion; fetch and send the StoreData; log
+@attrs.frozen
+class Merge:
+    """Replicate that region's changes of active-active realms, and no others, until the cursor is here.
+
+    Its rows cannot stand for them: every region changes those realms, and must remember what may be taken back.
+    """
+
+    upto: LogIndex
+
+
+Step: TypeAlias = Wanted | Fetch | Merge | Transfer  # the Portion of the first is sent back, the StoreData of the second
 Answer: TypeAlias = Portion | StoreData | None
 
 
@@ -57,7 +67,9 @@ class _CatchUp:
         self._gone: list[InodeNumber] = []
 
     def steps(self) -> Generator[Step, Answer, None]:
-        yield Transfer(self._region, self._upto, realms=self._told)
+        yield Transfer(self._region, self._upto, realms=self._told, seen=self._seen)
+        if merging.has_merging(self._state) and self._region not in merging.copied_from(self._state):
+            yield Merge(self._upto)
         place: Place = (ROOT, 0)
         while place[0] < EVERY_INODE:
             place = yield from self._copy_some(place)
@@ -101,7 +113,8 @@ class _CatchUp:
         """Those that it is the home of, by its own word and as far as we know; and what was dissolved in them."""
         known = region_rows.realms(self._state)
         told = {op.id for op in self._told if op.home == self._region}
-        ours = {realm.id for realm in known.values() if realm.home == self._region} & told
+        its = (realm for realm in known.values() if realm.home == self._region)
+        ours = {realm.id for realm in its if region_rows.is_copied(self._state, realm)} & told
         return {realm.id for realm in known.values() if whole(self._state, realm) in ours}
 
     @property

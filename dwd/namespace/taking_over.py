@@ -40,6 +40,14 @@ def hear(state: State, index: LogIndex, op: PutRealm) -> bool:
 
 def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRealm, ...]) -> None:
     """What a region knows of all realms when its whole state comes: nothing has to come before that."""
+    merged = {one.id for one in region_rows.realms(state).values() if one.merges}
+    _hear_all(state, origin, index, told)
+    for one in region_rows.realms(state).values():
+        if one.merges and one.id not in merged:
+            copy_all(state, one.home)  # we lack what it was when it became active-active
+
+
+def _hear_all(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRealm, ...]) -> None:
     by_id = {op.id: op for op in told}
     for op in told:
         known = region_rows.realms(state).get(op.id)
@@ -105,18 +113,30 @@ def _begin(state: State, index: LogIndex, op: PutRealm) -> None:
 
 def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, basis: Seen) -> bool:
     """Another home. `basis`: what we have of it for certain, if we had the realm from the same one as it had."""
-    parted = _parted(state, op, known)
+    parted, is_mixture = _parted(state, op, known), region_rows.is_copied(state, known)
     stray = parted if known.stray is None or parted is None else min(parted, known.stray)
     ours = known.home == op.former == state.volume.region
     realm = replace(recorded(state, op), reached=index, made=known.made, stray=stray, strays_are_ours=ours)
     region_rows.put_realm(state, realm)
+    _forget_copied(state, op.home)
+    if known.merges and is_mixture:
+        tear(state, op.home, ())
+        copy_all(state, op.home)
+        return False
     if stray is None:
         return True
     if ours:
         forget_undone(state, realm.id, stray)
     _dissolve(state, realm, stray)
-    tear(state, op.home, basis if known.home == op.former else ())
+    tear(state, op.home, basis if known.home == op.former and not is_mixture else ())
     return False
+
+
+def _forget_copied(state: State, home: RegionId) -> None:
+    """However far a sync of that region has come, it had nothing of a realm that it is the home of only now."""
+    known = region_rows.find_region(state, home)
+    if known is not None and known.copied:
+        region_rows.put_region(state, replace(known, changed=state.index, copied=()))
 
 
 def _dissolve(state: State, realm: RealmRecord, stray: LogIndex) -> None:
@@ -176,8 +196,17 @@ def tear(state: State, region: RegionId, basis: Seen) -> None:
     """What we have of a region is no moment of it any more. `basis`: what it has in it for certain; none: nothing."""
     known = region_rows.find_region(state, region)
     if known is not None and not (known.torn and basis):
-        torn = replace(known, changed=state.index, torn=True, basis=basis, copied=())
+        merging = known.merging or not known.torn
+        torn = replace(known, changed=state.index, torn=True, basis=basis, copied=(), merging=merging)
         region_rows.put_region(state, torn)
+
+
+def copy_all(state: State, region: RegionId) -> None:
+    """Have a whole sync of a region that brings the rows of its active-active realms, too: changes cannot do it."""
+    tear(state, region, seen(state))
+    known = region_rows.find_region(state, region)
+    if known is not None and known.merging:
+        region_rows.put_region(state, replace(known, changed=state.index, basis=(), copied=(), merging=False))
 
 
 def seen(state: State) -> Seen:

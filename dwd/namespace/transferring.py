@@ -2,7 +2,8 @@
 
 Rules: rows are put, not changed: applied twice they are the same. What is ours of an inode stays ours: its protection,
 its read level, where its bytes are. Between the first and the last of one sync the realms of that region are a mixture
-here: nothing of its outbox is applied, and nobody takes one of them over.
+here: nothing of its outbox is applied to them, and nobody takes one of them over. Active-active realms go on by their
+changes meanwhile, unless these cannot bring them (region_rows.is_copied).
 """
 
 import errno
@@ -36,6 +37,8 @@ def transfer(state: State, op: Transfer) -> Done:
     if not origin.torn:
         taking_over.tear(state, op.region, taking_over.seen(state))
     taking_over.hear_at_last(state, op.region, op.upto, op.realms)
+    if not op.through and _has_of_the_removed(state, op):
+        taking_over.copy_all(state, op.region)
     for row in op.inodes:
         _put_inode(state, row)
     for number, name, value in op.xattrs:
@@ -46,6 +49,13 @@ def transfer(state: State, op: Transfer) -> Done:
     orphans = tuple(number for number in op.removed if _remove(state, number))
     _note(state, op)
     return Done(orphans=orphans)
+
+
+def _has_of_the_removed(state: State, op: Transfer) -> bool:
+    """Whether that region has changes of active-active realms that can never come here: who made them is gone."""
+    its = dict(op.seen)
+    gone = (one for one in region_rows.regions(state) if not one.is_present)
+    return merging.has_merging(state) and any(its.get(one.id, 0) > one.applied for one in gone)
 
 
 def _check(state: State, op: Transfer) -> None:
@@ -142,13 +152,13 @@ def _note(state: State, op: Transfer) -> None:
             copied = _joined(origin, op.through, op.upto)
             region_rows.put_region(state, replace(origin, changed=state.index, copied=copied))
         return
-    marks = ((op.upto, state.index),)
+    marks, begins_anew = ((op.upto, state.index),), op.region in merging.copied_from(state)
     done = replace(origin, changed=state.index, applied=op.upto, torn=False, basis=(), copied=(), marks=marks)
     region_rows.put_region(state, done)
     known = list(region_rows.realms(state).values())
     told = {realm.id for realm in op.realms if realm.home == op.region}
     ours = {realm.id for realm in known if realm.home == op.region} & told
-    if any(realm.merges for realm in known if realm.id in ours):
+    if begins_anew and any(realm.merges for realm in known if realm.id in ours):
         merging.begin_anew(state, op.region, op.seen)
     for realm in known:
         if taking_over.whole(state, realm) in ours:

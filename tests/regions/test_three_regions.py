@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.mount.volume import durably
+from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
 pytestmark = pytest.mark.mount
@@ -47,3 +47,23 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
     assert listed == str(kept)
     for site in (one, two, three):
         assert site.ask("fsck")["findings_total"] == 0
+
+
+def test_an_outbox_that_does_not_reach_back(sites: Callable[[str], Site], two: tuple[Site, Site]) -> None:
+    """A whole sync comes by itself: here of a region that was a home, and has dropped what all had by then."""
+    home, away = two
+    for site in (away, home):
+        _wait_until_even(site)
+        site.ask("region promote")
+        _wait_until_even(site)
+    late = sites("late")
+    late.enter(home)
+    wait_until(lambda: "all of region 2 is here" in late.log, "it has had a whole sync", 60)
+    _wait_until_even(late)
+
+
+def _wait_until_even(site: Site) -> None:
+    def is_even() -> bool:
+        return all((row.state, row.lag_commands) == ("active", 0) for row in site.rows().values())
+
+    wait_until(is_even, f"{site.name} is even with all", 60)

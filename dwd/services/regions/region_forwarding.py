@@ -97,7 +97,7 @@ class Forwarding:
         with trio.move_on_after(_COMES_S_MAX):
             while True:
                 came, record = self._came, region_rows.find_region(self._metadata.state, home)
-                if record is not None and record.applied >= upto:
+                if record is not None and not record.torn and record.applied >= upto:
                     return
                 await came.wait()
         raise Unreachable(f"region {home} has made the change, and it has not come back in {_COMES_S_MAX:.0f} s")

@@ -6,8 +6,9 @@ the command that names them is logged; those that nobody came to name are remove
 
 import errno
 import logging
+import math
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -22,7 +23,7 @@ from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import RegionId
 from dwd.model.segment import Segment
-from dwd.namespace import region_rows
+from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import Replicate, Shipped, StoreData
 from dwd.namespace.policies import effective, strongest
 from dwd.namespace.promising import is_given_up
@@ -40,6 +41,7 @@ _ANSWER_S_MAX: Final = 5.0  # beyond that
 _BYTES_S_MAX: Final = 300.0  # for a segment: many are on their way at once, and a link may be slow
 _ACKS_S: Final = 0.2  # between two of them
 _GIVEN_UP_S: Final = 0.5  # between two looks whether another home was chosen, or the same
+_HELD_S: Final = 0.02  # between two looks whether what a change waits for has come from a third region
 _ANEW_S: Final = 0.2  # before another look at a state that said something unexpected
 
 
@@ -49,7 +51,8 @@ class Progress:
 
     current: float  # when we last had all that there was
     problem: str = ""  # why nothing comes
-    syncing: bool = False
+    whole: bool = False  # a whole sync is to come, though the state does not say so
+    awaited: Collection[RegionId] = ()  # its next change waits for changes of these
     commands: int = 0  # that it has and we lack, as it said last
     bytes: int = 0
 
@@ -106,30 +109,46 @@ class RegionPuller:
     def _record(self) -> RegionRecord | None:
         return region_rows.find_region(self._metadata.state, self._region)
 
-    async def run(self) -> None:
-        """Until something is as the state does not say it, or cancelled."""
+    async def run(self, until: LogIndex | None = None) -> None:
+        """Until something is as the state does not say it, or cancelled. `until`: as Pull has it."""
         record = self._record
         if record is None:
             return
-        pull = Pull(record.applied, without_bytes=region_rows.is_witness(self._metadata.state))
+        pull = Pull(record.applied, without_bytes=region_rows.is_witness(self._metadata.state), until=until)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._acknowledge)
-                while not pull.is_over:
-                    self._wake = trio.Event()
-                    for effect in pull.next():
-                        nursery.start_soon(self._perform, pull, effect)
-                    if pull.rest_s:
-                        await trio.sleep(pull.rest_s * random.uniform(0.5, 1.0))  # noqa: S311 - not all at once
-                        pull.rested()
-                    else:
-                        await self._wake.wait()
+                while not pull.is_over and self._is_wanted(pull):
+                    await self._turn(pull, nursery)
                 nursery.cancel_scope.cancel()
         finally:
             unnamed = tuple(self._stored.values())
             await self._remove_unnamed(unnamed)
             self._land(unnamed)
         await trio.sleep(_ANEW_S)
+
+    def _is_wanted(self, pull: Pull) -> bool:
+        """What came from a third region may have said that a whole sync of this one is needed."""
+        record = self._record
+        return record is not None and record.torn == (pull.until is not None)
+
+    async def _turn(self, pull: Pull, nursery: trio.Nursery) -> None:
+        self._wake, self._progress.awaited = trio.Event(), ()
+        for effect in pull.next(self._waits):
+            nursery.start_soon(self._perform, pull, effect)
+        if pull.rest_s:
+            await trio.sleep(pull.rest_s * random.uniform(0.5, 1.0))  # noqa: S311 - not all at once
+            pull.rested()
+            return
+        with trio.move_on_after(_HELD_S if self._progress.awaited else math.inf):
+            await self._wake.wait()
+
+    def _waits(self, entry: Shipped) -> bool:
+        state = self._metadata.state
+        if entry.meant is None or region_rows.is_witness(state):
+            return False
+        self._progress.awaited = merging.awaited(state, self._region, entry)
+        return bool(self._progress.awaited)
 
     async def _perform(self, pull: Pull, effect: Effect) -> None:
         try:
@@ -145,7 +164,7 @@ class RegionPuller:
 
     async def _ask(self, pull: Pull, effect: Ask) -> None:
         try:
-            wait_s = 0.0 if self._progress.problem else _WAIT_S  # whether it is over is to be known at once
+            wait_s = 0.0 if self._progress.problem or pull.until else _WAIT_S  # its end is to be known at once
             request = AskFeed(effect.after, wait_s, self._way.rate())
             reply, _ = await self._way.calls.ask(self._region, request, wait_s + _ANSWER_S_MAX)
             if not isinstance(reply, Feed):
@@ -159,9 +178,9 @@ class RegionPuller:
         if reply.torn and region_rows.is_witness(self._metadata.state):
             await self._skip(effect.after, reply.upto)
             pull.is_over = True
-        elif reply.torn:
-            pull.is_over = True  # whoever began this looks what is to be done
-            self._progress.problem = "its outbox does not reach back to what is here: a whole sync must come"
+        elif reply.torn and pull.until is None:  # else it dropped nothing that is wanted: it never does that
+            _log.info("the outbox of region %d does not reach back to what is here: a whole sync comes", self._region)
+            pull.is_over = self._progress.whole = True
         else:
             pull.fed(effect.after, reply.entries, reply.upto)
 
@@ -239,11 +258,11 @@ class RegionPuller:
             record = self._record
             if is_given_up(self._metadata.state, self._region):
                 await trio.sleep(_GIVEN_UP_S)
-            elif record is not None and record.applied > acked:
+            elif record is not None and not record.torn and record.applied > acked:
                 await self._metadata.barrier()
                 with suppress(DwError):
                     reply, _ = await self._way.calls.ask(self._region, TellAcked(record.applied), _ANSWER_S_MAX)
                     acked = record.applied if isinstance(reply, PeerDone) else acked
-                await trio.sleep(self._acks_s)
+                await trio.sleep(self._acks_s if acked == record.applied else _ACKS_S)
             else:
                 await self._logged.wait()

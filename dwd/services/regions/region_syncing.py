@@ -7,7 +7,7 @@ Broken off, it begins again, and what was copied is not sent anew.
 
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import Final, TypeVar, assert_never
 
@@ -15,16 +15,16 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import BadRequest, DwError
+from dwd.model.errors import BadRequest, DwError, Overloaded
 from dwd.model.ids import LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.region import RegionId
 from dwd.model.segment import Segment
-from dwd.namespace import merging
+from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import FileData, StoreData, Transfer
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Fetch, catch_up
-from dwd.services.regions.region_pulling import Way
+from dwd.namespace.sync_receiving import Answer, Fetch, Merge, Step, catch_up
+from dwd.services.regions.region_pulling import RegionPuller, Way
 from dwd.wire.region_messages import (
     AskSync,
     BeginSync,
@@ -84,16 +84,31 @@ class RegionSyncer:
         await trio.sleep(_AGAIN_S)
 
     async def _sync(self) -> None:
-        while merging.lacks_ours(self._metadata.state, self._way.region):
-            self._progress.problem = "what was changed here has to be there before a whole sync"
+        while hindrance := self._hindrance():
+            self._progress.problem = hindrance
             await trio.sleep(_AGAIN_S)
+        copied = merging.copied_from(self._metadata.state)
         begun = await self._ask(BeginSync(), SyncBegun)
         self._progress.problem = ""
         steps = catch_up(self._metadata.state, self._way.region, begun.begun)
         told = next(steps)
         if isinstance(told, Transfer):
             await self._log(told)  # now the state knows of every new home, and what is here and not there
+        self._progress.whole = False
+        if merging.copied_from(self._metadata.state) != copied:
+            raise Overloaded("active-active directories have to be copied, too: it begins again")
         await self._before(self._way.region)
+        await self._perform(steps, begun)
+
+    def _hindrance(self) -> str:
+        """Why it cannot begin yet; empty: it can."""
+        state, region = self._metadata.state, self._way.region
+        copied = merging.copied_from(state)
+        if region in copied:
+            return "what was changed here has to be there first" if merging.lacks_ours(state, region) else ""
+        return "active-active directories have to come from their home first" if copied else ""
+
+    async def _perform(self, steps: Generator[Step, Answer, None], begun: SyncBegun) -> None:
         answer: Answer = None
         async with trio.open_nursery() as nursery:
             while True:
@@ -109,11 +124,24 @@ class RegionSyncer:
                         answer = (await self._ask(AskSync(begun.sync, step, self._way.rate()), SyncAnswer)).portion
                     case Fetch():
                         answer = self._promise(step, nursery)
+                    case Merge():
+                        await self._merge(step.upto)
                     case Transfer():
                         self._queue.append(step)
                         await self._log_all(_AT_ONCE_MAX)
                     case _:
                         assert_never(step)
+
+    async def _merge(self, upto: LogIndex) -> None:
+        if self._cursor < upto:
+            await RegionPuller(self._way).run(upto)
+        if self._cursor != upto:
+            raise Overloaded(self._progress.problem or "its changes of active-active directories have not all come")
+
+    @property
+    def _cursor(self) -> LogIndex:
+        record = region_rows.find_region(self._metadata.state, self._way.region)
+        return LogIndex(0) if record is None else record.applied
 
     async def _ask(self, request: RegionRequest, expected: type[_ReplyT]) -> _ReplyT:
         reply, _ = await self._way.calls.ask(self._way.region, request, _ANSWER_S_MAX)

@@ -28,7 +28,6 @@ class _Followed:
     progress: Progress
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     turn: trio.CancelScope = attrs.field(factory=trio.CancelScope)  # of what is being done now
-    whole: bool = False  # somebody asks for a whole sync
 
 
 class Replicating:
@@ -70,7 +69,7 @@ class Replicating:
         followed = self._followed.get(region)
         if followed is None:
             raise NothingToDo("that region is not followed now: `dwd region resume` lets it go on")
-        followed.whole = True
+        followed.progress.whole = True
         followed.turn.cancel()
 
     async def run(self) -> None:
@@ -109,8 +108,7 @@ class Replicating:
                 followed.turn = trio.CancelScope()
                 with followed.turn:
                     record = region_rows.find_region(self._metadata.state, region)
-                    if followed.whole or (record is not None and record.torn):
-                        followed.whole = False
+                    if followed.progress.whole or (record is not None and record.torn):
                         await RegionSyncer(way, self._keep).run()
                     else:
                         await RegionPuller(way).run()

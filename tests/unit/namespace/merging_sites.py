@@ -33,7 +33,7 @@ from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.survey import survey
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Fetch, catch_up
+from dwd.namespace.sync_receiving import Answer, Fetch, Merge, catch_up
 from tests.unit.namespace.compaction import plan_compaction
 
 SEED = 7
@@ -106,10 +106,7 @@ class Site:
     def fetch(self, other: "Site", now: int, limit: int = 1000) -> int:
         """Have some of what another region did, with its bytes in segments of our own; says how much came."""
         after = self.cursor(other)
-        entries = tuple(
-            _ours(Shipped(index, row.time, row.operation, row.seen, row.meant))
-            for index, row in outbox.shipped(other.state, after, limit, 1 << 30)
-        )
+        entries = _shipped(other, after, limit)
         if not entries:
             return 0
         self.do(Replicate(other.number, after, entries, entries[-1].index), now)
@@ -117,8 +114,7 @@ class Site:
 
     def repeat(self, other: "Site", now: int) -> None:
         """Have something again that has come before: it is void."""
-        rows = outbox.shipped(other.state, LogIndex(0), 3, 1 << 30)
-        entries = tuple(_ours(Shipped(index, row.time, row.operation, row.seen, row.meant)) for index, row in rows)
+        entries = _shipped(other, LogIndex(0), 3)
         if entries and entries[-1].index <= self.cursor(other):
             before = self.tree()
             self.do(Replicate(other.number, other.begun, entries, entries[-1].index), now)
@@ -197,6 +193,11 @@ class Site:
         return sum(1 for _ in self.state.store.range(*keys.table(b"L")))
 
 
+def _shipped(origin: Site, after: LogIndex, limit: int) -> tuple[Shipped, ...]:
+    rows = outbox.shipped(origin.state, after, limit, 1 << 30)
+    return tuple(_ours(Shipped(index, row.time, row.operation, row.seen, row.meant)) for index, row in rows)
+
+
 def _ours(entry: Shipped) -> Shipped:
     """With its bytes in a segment of the region that fetches them."""
     operation = entry.operation
@@ -241,6 +242,11 @@ def sync(site: Site, origin: Site, now: int) -> None:
                 ends = list(accumulate(map(len, raw), initial=0))
                 files = [FileData(n, ((o, length, at),)) for (n, o, length), at in zip(pieces, ends, strict=False)]
                 answer = StoreData(stored(b"".join(raw)), tuple(files))
+            case Merge(upto=upto):
+                after = site.cursor(origin)
+                entries = tuple(entry for entry in _shipped(origin, after, 0) if entry.meant is not None)
+                if site.do(Replicate(origin.number, after, entries, upto), now).value != upto:
+                    return  # something of a third region has to come first: it is broken off
             case _:
                 site.do(step, now)
 

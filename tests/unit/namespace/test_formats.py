@@ -349,7 +349,7 @@ def test_outcomes_have_not_changed() -> None:
 
 def test_records_have_not_changed() -> None:
     """Every value of every table can be read for ever."""
-    golden = pinned("records_v1.6.txt")
+    golden = pinned("records_v1.7.txt")
     assert golden.keys() == RECORDS.keys()
     for name, (record, layout) in RECORDS.items():
         assert layout.encode(record) == golden[name]

@@ -30,6 +30,9 @@ def test_what_was_written_before_is_read() -> None:
         if isinstance(record, RealmRecord):
             record = replace(record, voters=(), former_voters=(), ended=0, promised=0, promised_to=0, renewed=0)
         assert layout.decode(raw) == record
+    for name, raw in pinned("records_v1.6.txt").items():
+        record, layout = RECORDS[name]
+        assert layout.decode(raw) == record
 
 
 def test_what_differs_from_before() -> None:
@@ -43,3 +46,4 @@ def test_what_differs_from_before() -> None:
         name for name in differing("records_v1.4.txt", "records_v1.5.txt") if name in pinned("records_v1.4.txt")
     } == {*("V", "V-levels", "I", "I-protected", "I-level")}
     assert differing("records_v1.5.txt", "records_v1.6.txt") == {"w", "H", "R", "R-limited"}
+    assert differing("records_v1.6.txt", "records_v1.7.txt") == {"R", "R-limited"}
