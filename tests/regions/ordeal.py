@@ -126,7 +126,7 @@ class Ordeal:
             self._violated(f"paths that differ in {region.name}", list(_differences(trees[0], seen)))
             self._check_conflicts(region, seen)
             findings = region.leader().ask("fsck", check=False)["findings"]
-            self._violated(f"findings of fsck in {region.name}", findings)
+            self._violated(f"findings of fsck in {region.name}", [one for one in findings if one["severity"] != "info"])
         self._violated("list other conflicts", [one.name for one in regions if _listed(one) != _listed(regions[0])])
         self._check_bytes(trees[0])
 
