@@ -42,6 +42,10 @@ class Exposure:
     bytes: dict[int, int]
 
 
+def _shown(name: bytes) -> str:
+    return repr(name.decode(errors="replace"))
+
+
 def resolve(state: State, path: bytes) -> Inode:
     """The inode that a path from the root leads to. Links on the way are followed, the last is not.
 
@@ -55,15 +59,15 @@ def resolve(state: State, path: bytes) -> Inode:
             continue
         found = state.inode(state.directory(here.number).parent) if name == b".." else lookup(state, here.number, name)
         if found is None:
-            raise NamespaceRefusal(errno.ENOENT, repr(name))
+            raise NamespaceRefusal(errno.ENOENT, f"{_shown(path)}: the volume has no such file or directory")
         if not (found.is_symlink and any(waiting)):
             here = found
             continue
         followed += 1
         if followed > _LINKS_FOLLOWED_MAX:
-            raise NamespaceRefusal(errno.ELOOP, repr(name))
+            raise NamespaceRefusal(errno.ELOOP, f"{_shown(path)}: too many links on the way")
         if found.target.startswith(b"/"):
-            raise NamespaceRefusal(errno.EXDEV, f"{name!r} is a link to {found.target!r}")
+            raise NamespaceRefusal(errno.EXDEV, f"{_shown(name)} is a link to {_shown(found.target)}")
         waiting.extendleft(reversed(found.target.split(b"/")))
     return here
 
