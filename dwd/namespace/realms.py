@@ -81,6 +81,11 @@ def is_taken_here(state: State, realm: RealmRecord) -> bool:
     return not (region_rows.is_copied(state, realm) or region_rows.is_witness(state))
 
 
+def is_changed_here(state: State, realm: RealmRecord) -> bool:
+    """Whether what users of this region change in it goes through our own outbox."""
+    return realm.home == state.volume.region or realm.mode is RealmMode.ACTIVE_ACTIVE
+
+
 def check_one_realm(state: State, operation: Shippable) -> RealmId:
     """The realm of a change. Raises NamespaceRefusal(EXDEV, EBUSY): it would touch two, or move a realm's root."""
     first, *others = touched(operation)

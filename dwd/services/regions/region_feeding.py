@@ -22,6 +22,7 @@ from dwd.namespace import outbox, region_rows, witnessing
 from dwd.namespace.commands import Command, FileData, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.outcomes import Outcome
+from dwd.namespace.realms import is_changed_here
 from dwd.namespace.region_commands import Acked
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader
@@ -122,7 +123,7 @@ class Feeding:
     def _are_awaited(self) -> bool:
         """Whether a change of ours may be one that is answered when others have it."""
         state = self._metadata.state
-        mine = (one for one in region_rows.realms(state).values() if one.home == state.volume.region)
+        mine = (one for one in region_rows.realms(state).values() if is_changed_here(state, one))
         return any(one.level >= GeoLevel.QUORUM for one in mine)
 
     def _has_more(self, after: LogIndex) -> bool:

@@ -21,7 +21,7 @@ from dwd.namespace import keys, region_rows
 from dwd.namespace.commands import Command, StoreData
 from dwd.namespace.outbox import OUTBOX
 from dwd.namespace.outcomes import Done, Outcome, Refused
-from dwd.namespace.realms import is_leased
+from dwd.namespace.realms import is_changed_here, is_leased
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Acked
 from dwd.namespace.state import State
@@ -70,7 +70,7 @@ class Levels:
         """The realm of a change, if that must be in other regions: it is in one."""
         for number in {inode.realm for inode in outcome.inodes}:
             realm = region_rows.realms(self.state).get(number)
-            if realm is not None and realm.home == self.state.volume.region and self._is_awaited(realm):
+            if realm is not None and is_changed_here(self.state, realm) and self._is_awaited(realm):
                 return realm
         return None
 
@@ -90,7 +90,7 @@ class Levels:
         with trio.move_on_after(_WAIT_S_MAX), DELAYS.during("region", self._last()):
             while True:
                 heard, now = self._heard, region_rows.realms(self.state)[realm.id]
-                if (now.home, now.reached) != (realm.home, realm.reached):
+                if not now.merges and (now.home, now.reached) != (realm.home, realm.reached):
                     raise Unreachable("another region has become its home: what was done here may not count")
                 if not self._is_awaited(now) or (self.holds(now) and self._is_kept(now, index, with_bytes)):
                     return

@@ -5,11 +5,14 @@ from typing import Final
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.errors import Unreachable
-from dwd.model.region import GeoLevel
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode
+from dwd.namespace import region_rows
 from dwd.namespace.outcomes import Done
+from dwd.namespace.realms import shown
 from tests.unit.namespace.sites import Site, enter, found
 from tests.unit.services.regions.region_world import Region, World, following, running
 
@@ -48,6 +51,17 @@ async def test_line(level: str, lost: str, changes: str, acknowledged: str, auto
         assert await _is_acknowledged(home, b"after") == (changes == "go on")
         assert acknowledged == "stays"
         assert one.find(b"before") is not None
+
+
+async def test_a_level_holds_in_every_region_that_writes(autojump_clock: MockClock) -> None:
+    """In an active-active realm, too, where it is not the home."""
+    one = found()
+    two = enter("two", [one])
+    one.do(replace(shown(region_rows.realms(one.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
+    async with running(one, two, voters=()) as world:
+        assert not await _is_acknowledged(world.regions[two.region], b"only here")
+        async with following(world, two, one):
+            assert await _is_acknowledged(world.regions[two.region], b"in both")
 
 
 async def _lose_the_home(world: World, home: Region, others: tuple[Site, Site], acknowledged: str) -> None:
