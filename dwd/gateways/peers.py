@@ -162,8 +162,8 @@ class PeerGateway:
             case Purpose.BRICKS:
                 await self._services.bricks.serve(frames)
             case Purpose.REGION:
-                region = self._services.regions.known(frames.stream.volume or self._services.volume)
-                await RegionServing(self._services.regions, frames, region, agreed_protocol(hello)).run()
+                volume = frames.stream.volume or self._services.volume
+                await RegionServing(self._services.regions, frames, volume, agreed_protocol(hello)).run()
             case Purpose.JOIN:
                 with trio.move_on_after(_JOINING_S_MAX):
                     await self._serve_joining(frames, connection.place)

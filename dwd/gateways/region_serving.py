@@ -84,10 +84,12 @@ class RegionServices:
 class RegionServing:
     """One connection."""
 
-    def __init__(self, services: RegionServices, frames: PeerFrames, region: RegionId, protocol: int) -> None:
+    def __init__(self, services: RegionServices, frames: PeerFrames, volume: VolumeId, protocol: int) -> None:
+        """`volume`: of who calls. Raises NotTrusted, NotAMember."""
         self._services = services
         self._frames = frames
-        self._region = region
+        self._volume = volume
+        self._region = services.known(volume)
         self._packs = protocol >= PACKED_SINCE
 
     async def run(self) -> None:
@@ -108,6 +110,7 @@ class RegionServing:
             request = await self._decode(body)
             check_region_request(request)
             asked = request.rate if isinstance(request, AskFeed | FetchSegment | FetchFiles | AskSync) else 0
+            self._services.known(self._volume)  # it may have been paused since it was let in
             reply, payload = await self._perform(request)
         except DwError as failure:
             reply = failed(failure)
@@ -138,7 +141,9 @@ class RegionServing:
         services = self._services
         match request:
             case AskFeed():
-                return await services.feed(request), b""
+                feed = await services.feed(request)
+                services.known(self._volume)  # or while its question waited
+                return feed, b""
             case FetchSegment():
                 return await services.segment(request)
             case FetchFiles():

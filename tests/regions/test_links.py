@@ -56,3 +56,15 @@ def test_a_limit_has_its_hours(two: tuple[Site, Site]) -> None:
     missing = home.ask("geo level", "/nothing", "strong", check=False)["error"]["message"]
     assert missing == "ENOENT '/nothing': the volume has no such file or directory"
     wait_until(lambda: away.rows()["home"].state == "active", "the link is as it was", 10)
+
+
+def test_nothing_goes_to_a_region_that_is_paused(two: tuple[Site, Site]) -> None:
+    """Not by the connection that it has, either."""
+    home, away = two
+    wait_until(lambda: home.rows()["away"].state == "active", "it follows", 30)
+    home.ask("region pause", "away")
+    home.ask("geo writes", "/", "forward")
+    wait_until(lambda: "paused" in away.rows()["home"].problem, "it is told so", 30)
+    assert not away.ask("geo ls")["realms"][0]["forwards"]
+    home.ask("region resume", "away")
+    wait_until(lambda: away.ask("geo ls")["realms"][0]["forwards"], "it goes on", 30)
