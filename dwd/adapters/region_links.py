@@ -4,7 +4,7 @@ Rules: a line is dialled when it is first used, and kept. What a region is known
 any time: then its line is another. What is said is packed where that pays, and the other side knows it.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from itertools import cycle
 from typing import Final
 
@@ -24,6 +24,8 @@ from dwd.wire.peer_messages import PeerReply, Purpose, decode_peer_reply, encode
 from dwd.wire.region_messages import (
     PACKED_AT_ONCE_BYTES,
     PACKED_SINCE,
+    AskFeed,
+    BeginSync,
     PackedReply,
     PackedRequest,
     RegionRequest,
@@ -42,12 +44,18 @@ class _RegionLine(CallLine):
     refused_s = 2.0  # from one that does not know us yet, or pauses us
     tells_traces = False  # a region keeps its traces to itself: another takes requests only, and no envelopes
 
-    def __init__(self, addresses: Iterable[str], credentials: RegionCredentials) -> None:
+    def __init__(self, addresses: Collection[str], credentials: RegionCredentials) -> None:
         self._addresses = cycle(addresses)
+        self._has_others = len(addresses) > 1
         super().__init__(self._next(), credentials)
 
     def _next(self) -> Whom:
         return Whom(_ANY, next(self._addresses))
+
+    def try_another(self) -> None:
+        """The node that answers is cut off from the rest of its region."""
+        if self._has_others:
+            self._break()
 
 
 @attrs.define(eq=False)
@@ -95,12 +103,15 @@ class RegionLinks:
         if line.refusal is not None:
             raise line.refusal
         packed = await _packed(request) if line.protocol >= PACKED_SINCE else None
+        late = trio.current_time() + timeout_s  # a failure then may be that of a slow link, and not of the node
         line.call(request if packed is None else packed, done, timeout_s)
         await answered.wait()
         answer, payload = answers[0]
         if isinstance(answer, PackedReply):
             body, payload = await _unpacked(answer)
             answer = line.checked(decode_peer_reply(body), payload)
+        if isinstance(answer, Unreachable) and isinstance(request, AskFeed | BeginSync) and trio.current_time() < late:
+            line.try_another()
         if isinstance(answer, DwError):
             raise answer
         check_region_reply(answer)

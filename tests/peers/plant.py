@@ -22,7 +22,7 @@ from dwd.gateways.brick_serving import BrickServing
 from dwd.gateways.peer_calls import CallServices
 from dwd.gateways.peers import PeerGateway, PeerServices
 from dwd.gateways.region_serving import RegionServices
-from dwd.model.errors import BadToken, DwError, Fault, NotTrusted
+from dwd.model.errors import BadToken, DwError, Fault, NotTrusted, Unreachable
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, NodeId, SegmentId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
 from dwd.model.region import RegionId
@@ -122,6 +122,7 @@ class Office:
     admitted: list[JoinRegion] = attrs.field(factory=list)
     known_regions: dict[VolumeId, RegionId] = attrs.field(factory=dict)
     fed: list[AskFeed] = attrs.field(factory=list)
+    is_cut_off: bool = False  # from the other nodes of its region
     news: trio.Event = attrs.field(factory=trio.Event)
     tracing: Tracing = attrs.field(factory=lambda: Tracing(SystemClock(), TracingWanted(0.0, 1.0), "peer"))
 
@@ -190,6 +191,8 @@ class Office:
 
         async def feed(request: AskFeed) -> Feed:
             self.fed.append(request)
+            if self.is_cut_off:
+                raise Unreachable("no leader of the cluster has answered")
             return Feed((), request.after, 0, 0)
 
         async def segment(_: FetchSegment) -> tuple[SegmentBytes, bytes]:

@@ -129,10 +129,16 @@ async def test_a_removed_region_is_hung_up_on(two: Two) -> None:
 
 
 async def test_whichever_node_of_a_region_answers_will_do(two: Two) -> None:
-    """A dead address costs a moment; then the next is dialled."""
-    async with serving(two.here, ONE, two.credentials) as one, trio.open_nursery() as nursery:
-        one.office.known_regions[OTHER] = RegionId(2)
-        about = (RegionId(1), "a", ("127.0.0.1:1", one.address), VOLUME, two.here.issuer.ca, RegionStanding.ACTIVE)
+    """A dead address costs a moment, and so does a node that is cut off from its own; then the next is dialled."""
+    async with (
+        serving(two.here, ONE, two.credentials) as one,
+        serving(two.here, ONE, two.credentials) as alone,
+        trio.open_nursery() as nursery,
+    ):
+        one.office.known_regions[OTHER] = alone.office.known_regions[OTHER] = RegionId(2)
+        alone.office.is_cut_off = True
+        addresses = ("127.0.0.1:1", "127.0.0.1:1", alone.address, one.address)
+        about = (RegionId(1), "a", addresses, VOLUME, two.here.issuer.ca, RegionStanding.ACTIVE)
         record = RegionRecord(LogIndex(1), *about, witness=False, joined=0)
         links = RegionLinks(two.there.node(TWO), lambda _: record)
         nursery.start_soon(links.run)

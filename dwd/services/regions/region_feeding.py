@@ -171,10 +171,11 @@ class Feeding:
         return await self._as_they_are(operation.files, segment.length)
 
     async def files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
-        """Ranges of files as they are now. Raises BadRequest, SegmentLost."""
+        """Ranges of files as they are now. Raises BadRequest, SegmentLost, Unreachable."""
         ends = [at + count for file in request.files for _, count, at in file.ranges if min(at, count) >= 0]
         if not 0 <= max(ends, default=0) <= request.length <= SEGMENT_BYTES_MAX:
             raise BadRequest(f"{request.length} bytes do not hold what is asked for")
+        await self._metadata.refresh()  # the sync may have begun at another node, which was further
         payload = await self._as_they_are(request.files, request.length)
         return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
 
