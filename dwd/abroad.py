@@ -10,6 +10,7 @@ from dwd.adapters.kept_files import KeptFiles
 from dwd.adapters.wall_clock import BootClock, SystemClock
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.gateways.region_serving import RegionServices
+from dwd.model.region import LagTarget
 from dwd.namespace.commands import Command
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.store import Store
@@ -117,6 +118,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     snapshots: Snapshots,
     kept: KeptFiles,
     open_snapshot: Callable[[], AbstractContextManager[Store]],
+    target: LagTarget,
 ) -> Abroad:
     """Nothing runs yet."""
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.ask_to_enter)
@@ -125,20 +127,22 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     pacing = Pacing(metadata.state, SystemClock())
     replicating = Replicating(metadata, segments, space, peering.regions, strays.keep, pacing.rate)
     realms = RealmSettings(regions, peering.regions)
-    levels = Levels(metadata.state, BootClock())
+    levels = Levels(metadata.state, BootClock(), target)
+    mounts.is_lag_bounded = target.is_bound
     sessions = SessionsOfOthers(metadata, peering.regions)
 
     async def look() -> None:
         await realms.open_again()
         await sessions.end_removed()
 
+    news = RegionNews(regions, peering.regions, look, sessions.end_gone)
     return Abroad(
         regions,
-        RegionNews(regions, peering.regions, look, sessions.end_gone),
+        news,
         replicating,
         Feeding(metadata, segments, reader),
         Telling(consensus, open_snapshot),
-        RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names),
+        RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names, news.probes, target),
         realms,
         ChangesOfOthers(metadata, FileWriter(metadata, segments, space), sessions, levels),
         Forwarding(metadata, peering.regions),

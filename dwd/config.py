@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 
 import attrs
 import msgspec
@@ -18,6 +18,7 @@ from dwd.model.cluster import parse_address
 from dwd.model.errors import BadConfig
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.protection import parse_protection
+from dwd.model.region import LagTarget
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.model.tiers import Availability, Policy, Tier, choose_policy, parse_availability, parse_tier
 from dwd.model.topology import Level
@@ -37,6 +38,7 @@ _MEASURE_S: Final = 5.0
 METRICS_INTERVAL_S: Final = (0.5, 3600.0)
 _TRACE_SLOW_MS: Final = 1000.0
 TRACE_SLOW_MS: Final = (1.0, 3_600_000.0)
+_LAG_S_MAX: Final = 7 * 24 * HOUR_S
 _DISTRIBUTION: Final = "datawarehouse-fs"
 
 
@@ -67,6 +69,8 @@ class ServeOptions:
     trace_endpoint: str | None = None  # where spans are sent; None: nothing is traced
     trace_rate: float | None = None  # the share of operations that is traced
     trace_slow_ms: float | None = None  # what takes so long is traced in any case
+    region_lag_target_s: float | None = None  # within which every change is to be in the other regions
+    region_lag_bounded: bool = False  # changes wait while it is missed
 
     def settings(self) -> dict[str, str]:
         """The settings that are set, as text."""
@@ -90,6 +94,8 @@ class ServeOptions:
             "trace_endpoint": self.trace_endpoint,
             "trace_rate": None if self.trace_rate is None else f"{self.trace_rate:g}",
             "trace_slow_ms": None if self.trace_slow_ms is None else f"{self.trace_slow_ms:g}",
+            "region_lag_target_s": None if self.region_lag_target_s is None else f"{self.region_lag_target_s:g}",
+            "region_lag_bounded": "true" if self.region_lag_bounded else None,
             "metrics_interval_s": None if self.metrics_interval_s is None else f"{self.metrics_interval_s:g}",
         }
         return {name: text for name, text in texts.items() if text is not None}
@@ -112,6 +118,11 @@ class ServeOptions:
     def measure_s(self) -> float:
         """How often mounts tell what they count."""
         return _MEASURE_S if self.metrics_interval_s is None else self.metrics_interval_s
+
+    @property
+    def lag_target(self) -> LagTarget:
+        """How far other regions may be behind."""
+        return LagTarget(self.region_lag_target_s or LagTarget().seconds, self.region_lag_bounded)
 
     @property
     def tracing(self) -> TracingWanted | None:
@@ -157,6 +168,8 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     trace_endpoint: str | None = None
     trace_rate: float | None = None
     trace_slow_ms: float | None = None
+    region_lag_target_s: Annotated[float, msgspec.Meta(ge=1, le=_LAG_S_MAX)] | None = None
+    region_lag_bounded: bool = False
 
 
 def default_data() -> Path:
@@ -236,6 +249,8 @@ def with_config(given: ServeOptions) -> ServeOptions:
         trace_endpoint=file.trace_endpoint,
         trace_rate=file.trace_rate,
         trace_slow_ms=file.trace_slow_ms,
+        region_lag_target_s=file.region_lag_target_s,
+        region_lag_bounded=file.region_lag_bounded,
     )
     _check_policy(path, options)
     _check_metrics(path, options)

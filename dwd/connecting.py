@@ -24,6 +24,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.config import program_version
 from dwd.gateways.mount_services import MountServices
 from dwd.model.ids import BrickId
+from dwd.model.region import LagTarget
 from dwd.model.tiers import Policy
 from dwd.model.topology import Level
 from dwd.namespace.state import State
@@ -103,6 +104,7 @@ class Ground:
     consensus: Consensus
     measure_s: float  # how often a mount tells what it counts
     tracing: Tracing
+    lag_target: LagTarget
 
     @property
     def identity(self) -> VolumeIdentity:
@@ -257,7 +259,7 @@ def connect(ground: Ground, state: State) -> Node:
     membership = Membership(consensus, peering, serving.metadata, serving.mounts.share)
     abroad = connect_regions(
         *(ground.identity, consensus, peering, serving.metadata, serving.segments, serving.space, serving.mounts),
-        *(snapshots, KeptFiles(ground.folder.path), partial(open_snapshot, ground.folder.store)),
+        *(snapshots, KeptFiles(ground.folder.path), partial(open_snapshot, ground.folder.store), ground.lag_target),
     )
     led = _cluster(ground, serving, work, snapshots, membership, abroad)
     beginning = _join_up(ground, serving, work, led, abroad)

@@ -124,6 +124,7 @@ async def _build(
         *(folder, places, here, bricks, opened, policy, options.failure_domain, peering, consensus),
         options.measure_s,
         Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
+        options.lag_target,
     )
     node = connect(ground, state)
     if consensus.alone:

@@ -74,3 +74,10 @@ def realm_id(region: RegionId, counter: int) -> RealmId:
 def realm_maker(realm: RealmId) -> RegionId:
     """The region that made a realm; the root's was there before all of them."""
     return RegionId(realm % _REGIONS)
+
+
+class LagTarget(msgspec.Struct, frozen=True):
+    """Within which time every change is to be in the other regions."""
+
+    seconds: float = 60.0
+    is_bound: bool = False  # no change is acknowledged while an older one than that is in no other region

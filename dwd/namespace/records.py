@@ -241,7 +241,9 @@ class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
     copied: tuple[tuple[InodeNumber, LogIndex], ...] = ()  # inodes up to this one are as of that index of its log
     marks: tuple[tuple[LogIndex, LogIndex], ...] = ()  # (of its log, of ours): how far we had it, and when
     limits: Schedule = ()  # how fast bytes may go between it and us
-    merging: bool = False  # though it is torn, what it does in active-active realms comes by its outbox, and not as rows
+    merging: bool = (
+        False  # though it is torn, what it does in active-active realms comes by its outbox, and not as rows
+    )
 
     @property
     def is_present(self) -> bool:

@@ -48,7 +48,9 @@ class Merge:
     upto: LogIndex
 
 
-Step: TypeAlias = Wanted | Fetch | Merge | Transfer  # the Portion of the first is sent back, the StoreData of the second
+Step: TypeAlias = (
+    Wanted | Fetch | Merge | Transfer
+)  # the Portion of the first is sent back, the StoreData of the second
 Answer: TypeAlias = Portion | StoreData | None
 
 

@@ -28,6 +28,10 @@ class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
     witness: bool = False  # it votes, and has no data
     limit: ByteCount = 0  # a second, that may go to it, and come from it, now; 0: no bound
     limits: tuple[str, ...] = ()  # the same by time of day: "HH:MM MIB", from when on (UTC), and MiB a second
+    rpo_seconds: Seconds = 0.0  # the age of our oldest change that it lacks: what it would not have if we were lost now
+    round_trip_ms: float = 0.0  # 0: not known yet
+    loss: float = 0.0  # the share of our last twenty probes that it has not answered
+    one_way: bool = False  # it reaches us, and we do not reach it
 
 
 class RegionListReport(Report, frozen=True, kw_only=True):

@@ -130,7 +130,7 @@ class Dirty:
         times = (file.since for file in self._files.values() if not file.held)
         return min((since for since in times if since is not None), default=None)
 
-    def write(
+    def write(  # noqa: PLR0913 - no object is made for each write
         self,
         number: InodeNumber,
         offset: int,

@@ -1,7 +1,7 @@
 """scripts/region_faults: three real regions, 80 ms and 1 % loss apart, under load and faults drawn from a seed.
 
-When all is mended every writer must go on, all mounts must have one Merkle root, no acknowledged byte may be lost, every
-conflict must be listed in every region, and fsck must find no damage.
+When all is mended every writer must go on, all mounts must have one Merkle root, no acknowledged byte may be lost,
+every conflict must be listed in every region, and fsck must find no damage.
 
 Exit status: 0 nothing was violated, 1 something was, 2 bad usage, 3 this machine or user cannot do it.
 """

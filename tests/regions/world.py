@@ -1,4 +1,4 @@
-"""Three regions of one to three real nodes, each node in a network namespace, an ocean between them, a mount in each."""
+"""Three regions of one to three real nodes, each in a network namespace; an ocean between them, a mount in each."""
 
 import time
 from collections.abc import Sequence

@@ -79,6 +79,7 @@ class Mounts:
         part: Part = ALONE,
     ) -> None:
         self.tracing: TracingWanted | None = None  # what mounts are to trace
+        self.is_lag_bounded = False  # then any change may have to wait for another region
         self.measures = measures
         self._part = part
         self.recalls = 0  # of the right to cache, since the start
@@ -155,6 +156,8 @@ class Mounts:
     @property
     def _may_be_exclusive(self) -> bool:
         """Nobody else changes anything: no other node's mounts, and no other region."""
+        if self.is_lag_bounded and self._metadata.state.volume.region:
+            return False
         return self._part.is_alone() and not self._is_shared and _is_all_ours(self._metadata.state)
 
     @property

@@ -14,7 +14,7 @@ import trio
 import xxhash
 
 from dwd.codec.memory import Buffer
-from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo, SegmentLost
+from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo, SegmentLost, Unreachable
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
@@ -41,6 +41,7 @@ from dwd.wire.region_messages import (
 )
 
 COUNTED_MAX: Final = 2048  # rows that are looked at to say how much is lacking; more are estimated
+_FRESH_S_MAX: Final = 4.0  # fail: while who asks still waits, so that it tries another node
 
 
 @attrs.frozen
@@ -94,7 +95,7 @@ class Feeding:
         """What follows; if that is nothing, wait for it. Raises Unreachable: this node does not know what is new."""
         if not 0 <= request.wait <= FEED_WAIT_S_MAX:
             raise BadRequest(f"a region waits for {FEED_WAIT_S_MAX:.0f} s at most, not {request.wait}")
-        await self._metadata.refresh()
+        await self._refresh()
         state = self._metadata.state
         if request.origin:
             return self._witnessed(request)
@@ -111,6 +112,12 @@ class Feeding:
         await self._metadata.barrier()
         everywhere = outbox.common(state)
         return Feed(entries, upto, rest.commands, rest.bytes, awaited=self._are_awaited(), everywhere=everywhere)
+
+    async def _refresh(self) -> None:
+        with trio.move_on_after(_FRESH_S_MAX):
+            await self._metadata.refresh()
+            return
+        raise Unreachable("the node that was asked hears nothing of its leader")
 
     def _witnessed(self, request: AskFeed) -> Feed:
         """What this region, a witness, keeps of another one; nothing, if it keeps nothing or begins later."""

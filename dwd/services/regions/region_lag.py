@@ -4,14 +4,15 @@ Two ways lead to each other region: what it lacks of ours stands in our outbox; 
 longer of both is what is told.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
 import trio
 
+from dwd.geo.lagging import Probes
 from dwd.model.errors import RegionRefused
-from dwd.model.region import RegionStanding
+from dwd.model.region import LagTarget, RegionId, RegionStanding
 from dwd.model.schedule import rate_at, shown
 from dwd.model.units import NS_PER_S
 from dwd.namespace import outbox, region_rows
@@ -25,7 +26,7 @@ from dwd.wire.health import Symptom
 from dwd.wire.reports_regions import RegionListReport, RegionRow, RegionState
 
 _AWAY_S: Final = 15.0  # before it is a finding
-_LAGS_S: Final = 60.0
+_HELD_S: Final = 5.0  # before it is said that its changes wait for those of another
 
 
 @attrs.define(eq=False)
@@ -37,6 +38,8 @@ class RegionLag:
     clock: WallClock
     leads: Callable[[], bool]
     kept: Callable[[], Sequence[str]]  # folders with what was never shipped
+    probes: Mapping[RegionId, Probes]
+    target: LagTarget
 
     def report(self, name: str = "") -> RegionListReport:
         """All regions, or one. Raises UnknownRegion."""
@@ -56,11 +59,10 @@ class RegionLag:
             if row.state == "away" and row.lag_seconds > _AWAY_S:
                 text = f"nothing has come from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
                 yield Symptom(health.REGION_AWAY, f"region {row.name}", text)
-            elif row.state == "active" and row.lag_seconds > _LAGS_S:
+            if row.state != "paused" and row.lag_commands and row.lag_seconds > self.target.seconds:
                 text = f"{row.lag_commands} changes have not crossed to or from region {row.name} yet"
-                yield Symptom(
-                    health.REGION_LAGS, f"region {row.name}", f"{text}, the oldest for {row.lag_seconds:.0f} s"
-                )
+                times = f"the oldest for {row.lag_seconds:.0f} s; the target is {self.target.seconds:g} s"
+                yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}, {times}")
 
     def check_removable(self, name: str) -> None:
         """Raises UnknownRegion; RegionRefused: something of it is nowhere else, as far as is known here."""
@@ -95,17 +97,15 @@ class RegionLag:
     def _other(self, region: RegionRecord) -> RegionRow:
         state = self.regions.metadata.state
         theirs = lacking(state, region.acked)
-        waits_s = max(0.0, (self.clock.now_ns() - theirs.since_ns) / NS_PER_S) if theirs.commands else 0.0
-        ours, now = self.replicating.progress.get(region.id), trio.current_time()
-        commands, size, problem = (0, 0, "") if ours is None else (ours.commands, ours.bytes, ours.problem)
-        if ours is not None and (commands or problem):
-            waits_s = max(waits_s, now - ours.current)
+        rpo_s = max(0.0, (self.clock.now_ns() - theirs.since_ns) / NS_PER_S) if theirs.commands else 0.0
+        commands, size, stale_s, problem = self._lacking_here(region)
+        probes = self.probes.get(region.id, Probes())
         return RegionRow(
             id=region.id,
             name=region.name,
             state=self._state(region, problem),
             here=False,
-            lag_seconds=waits_s,
+            lag_seconds=max(rpo_s, stale_s),
             lag_bytes=max(theirs.bytes, size),
             lag_commands=max(theirs.commands, commands),
             addresses=region.addresses,
@@ -113,7 +113,25 @@ class RegionLag:
             limit=rate_at(region.limits, self.clock.now_ns()),
             limits=shown(region.limits),
             witness=region.witness,
+            rpo_seconds=rpo_s,
+            round_trip_ms=round(1000 * probes.round_trip_s, 1),
+            loss=round(probes.loss, 2),
+            one_way=bool(problem) and probes.is_one_way,
         )
+
+    def _lacking_here(self, region: RegionRecord) -> tuple[int, int, float, str]:
+        """Commands and bytes, for how many seconds, and why they do not come."""
+        ours = self.replicating.progress.get(region.id)
+        if ours is None:
+            return 0, 0, 0.0, ""
+        commands, size = ours.lacking
+        stale_s = trio.current_time() - ours.staleness.since if commands or ours.problem else 0.0
+        if ours.problem or not ours.awaited or stale_s < _HELD_S:
+            return commands, size, stale_s, ours.problem
+        names = ", ".join(
+            one.name for one in region_rows.regions(self.regions.metadata.state) if one.id in ours.awaited
+        )
+        return commands, size, stale_s, f"its changes wait for those of region {names}, which it has and we lack"
 
     def _state(self, region: RegionRecord, problem: str) -> RegionState:
         if region.standing is RegionStanding.PAUSED:

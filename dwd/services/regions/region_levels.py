@@ -3,7 +3,8 @@
 Rules: it has happened here by then, and is on its way: who gives up waiting takes nothing back. A region that is paused
 or removed does not count; one that is away does, and is waited for in vain. Then whoever asked is told that it is not
 known, and may ask again: it happens once. A witness counts for commands; bytes count where they are. Where a realm
-fails over it is its voters that count, whatever became of them, and most of them must stand by this region.
+fails over it is its voters that count, whatever became of them, and most of them must stand by this region. Where
+lag is bounded, a change of any level waits while one that is older than the bound is in no other region.
 """
 
 from collections.abc import Collection
@@ -16,14 +17,15 @@ from dwd.geo.counting import is_kept
 from dwd.geo.leases import Lease
 from dwd.model.errors import Unreachable
 from dwd.model.ids import LogIndex
-from dwd.model.region import GeoLevel, RealmId, RegionId, RegionStanding
-from dwd.namespace import keys, region_rows
+from dwd.model.region import GeoLevel, LagTarget, RealmId, RegionId, RegionStanding
+from dwd.model.units import NS_PER_S
+from dwd.namespace import keys, outbox, region_rows
 from dwd.namespace.commands import Command, StoreData
 from dwd.namespace.outbox import OUTBOX
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.realms import is_changed_here, is_leased
 from dwd.namespace.records import RealmRecord, RegionRecord
-from dwd.namespace.region_commands import Acked
+from dwd.namespace.region_commands import Acked, PutRegion
 from dwd.namespace.state import State
 from dwd.ports import SteadyClock
 from dwd.services.timing.delays import DELAYS
@@ -38,14 +40,15 @@ class Levels:
 
     state: State
     clock: SteadyClock
+    target: LagTarget = attrs.field(factory=LagTarget)
     _heard: trio.Event = attrs.field(factory=trio.Event, init=False)
     _with_bytes: LogIndex | None = attrs.field(default=None, init=False)  # the last that named a segment; None: unknown
     _leases: dict[RealmId, Lease] = attrs.field(factory=dict, init=False)
 
     def applied(self, command: Command, _: Outcome) -> None:
-        """A region may have said how far it is."""
+        """A region may have said how far it is, or count no more."""
         operation = command.operation
-        if isinstance(operation, Acked):
+        if isinstance(operation, Acked | PutRegion):
             self._look()
         elif isinstance(operation, StoreData) and operation.segment is not None:
             self._with_bytes = self.state.index
@@ -64,7 +67,22 @@ class Levels:
         """Whether what was done must be in other regions before it is answered."""
         if not self.state.volume.region or isinstance(outcome, Refused):
             return False
-        return self._realm(outcome) is not None
+        return self._realm(outcome) is not None or self._lags()
+
+    def _lags(self) -> bool:
+        """Whether more would be lost with this region than its bound allows."""
+        if not self.target.is_bound:
+            return False
+        copies = [one.acked for one in self._others() if one.standing is RegionStanding.ACTIVE and not one.witness]
+        oldest = outbox.shipped(self.state, max(copies, default=self.state.index), 1, 1)
+        return any(self.state.logged - row.time > self.target.seconds * NS_PER_S for _, row in oldest)
+
+    async def _within_bound(self) -> None:
+        with trio.move_on_after(_WAIT_S_MAX), DELAYS.during("region", self._last()):
+            while self._lags():
+                await self._heard.wait()
+            return
+        raise Unreachable(f"it is done here, and other regions lag by more than {self.target.seconds:g} s")
 
     def _realm(self, outcome: Done) -> RealmRecord | None:
         """The realm of a change, if that must be in other regions: it is in one."""
@@ -86,6 +104,7 @@ class Levels:
         with_bytes = min(index, self._with_bytes)
         realm = self._realm(outcome)
         if realm is None:
+            await self._within_bound()
             return
         with trio.move_on_after(_WAIT_S_MAX), DELAYS.during("region", self._last()):
             while True:

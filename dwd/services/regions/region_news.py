@@ -6,6 +6,7 @@ this region made of another (paused) is nobody else's affair. The node that lead
 
 import errno
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -13,7 +14,8 @@ from typing import Final
 
 import trio
 
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NotAMember, NotTrusted
+from dwd.geo.lagging import Probes
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NotAMember, NotTrusted, Unreachable
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import region_rows
@@ -22,6 +24,7 @@ from dwd.namespace.region_commands import PutRegion
 from dwd.ports import RegionCalls
 from dwd.services.metadata.record_changing import change_record
 from dwd.services.regions.regions import Regions, standing_so, told
+from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import AskRegions, KnownRegions
 
 _log = logging.getLogger("dwd")
@@ -46,6 +49,7 @@ class RegionNews:
         self._calls = calls
         self._changed = trio.Event()
         self._known_of_us: dict[RegionId, bytes] = {}  # our authority, as each has it
+        self.probes: defaultdict[RegionId, Probes] = defaultdict(Probes)
 
     @property
     def _others(self) -> Sequence[RegionRecord]:
@@ -87,7 +91,7 @@ class RegionNews:
 
     async def _tell(self, region: RegionId) -> None:
         with suppress(DwError):  # whoever pulls from there says why
-            reply, _ = await self._calls.ask(region, AskRegions(self._all()), _ANSWER_S_MAX)
+            reply = await self._probe(region)
             if not isinstance(reply, KnownRegions):
                 raise BadRequest(f"region {region} answers {type(reply).__name__}")
             self._known_of_us[region] = next(
@@ -96,8 +100,19 @@ class RegionNews:
             await self._learn(region, reply.regions)
             await self._visit(region)
 
+    async def _probe(self, region: RegionId) -> PeerReply:
+        asked = trio.current_time()
+        try:
+            reply, _ = await self._calls.ask(region, AskRegions(self._all()), _ANSWER_S_MAX)
+        except Unreachable:
+            self.probes[region].note(None)
+            raise
+        self.probes[region].note(trio.current_time() - asked)
+        return reply
+
     async def answer(self, sender: RegionId, request: AskRegions) -> KnownRegions:
         """Another region tells, and asks."""
+        self.probes[sender].called()
         await self._learn(sender, request.regions)
         return KnownRegions(self._all())
 

@@ -17,6 +17,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from dwd.geo.lagging import Staleness
 from dwd.geo.pulling import Ask, Effect, Fetch, Log, Pull, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal
 from dwd.model.ids import LogIndex
@@ -49,19 +50,26 @@ _ANEW_S: Final = 0.2  # before another look at a state that said something unexp
 class Progress:
     """How it goes with one region, for those who ask. Times are trio's."""
 
-    current: float  # when we last had all that there was
+    staleness: Staleness
     problem: str = ""  # why nothing comes
     whole: bool = False  # a whole sync is to come, though the state does not say so
     awaited: Collection[RegionId] = ()  # its next change waits for changes of these
-    commands: int = 0  # that it has and we lack, as it said last
-    bytes: int = 0
+    pull: Pull | None = None  # the last
+    _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer
+
+    @property
+    def lacking(self) -> tuple[int, int]:
+        """Commands and bytes that it has and we lack, as it said last."""
+        sizes = [] if self.pull is None else list(map(bytes_of, self.pull.unlogged))
+        return len(sizes) + self._more[0], sum(sizes) + self._more[1]
 
     def told(self, feed: Feed, now: float) -> None:
         """It has answered."""
-        self.problem = ""
-        self.commands, self.bytes = len(feed.entries) + feed.more, sum(map(bytes_of, feed.entries)) + feed.more_bytes
-        if not feed.entries:
-            self.current = now
+        if not (self.problem or self._more[0] or self.pull is None or any(self.pull.unlogged)):
+            self.staleness.since = now  # our question has waited there for this
+        self.problem, self._more = "", (feed.more, feed.more_bytes)
+        if not (feed.more or feed.torn):
+            self.staleness.told(feed.upto, now)
 
 
 @attrs.frozen
@@ -115,6 +123,7 @@ class RegionPuller:
         if record is None:
             return
         pull = Pull(record.applied, without_bytes=region_rows.is_witness(self._metadata.state), until=until)
+        self._progress.pull = pull
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._acknowledge)
@@ -133,7 +142,8 @@ class RegionPuller:
         return record is not None and record.torn == (pull.until is not None)
 
     async def _turn(self, pull: Pull, nursery: trio.Nursery) -> None:
-        self._wake, self._progress.awaited = trio.Event(), ()
+        self._wake, self._progress.awaited = trio.Event(), set()
+        self._progress.staleness.reached(pull.cursor)
         for effect in pull.next(self._waits):
             nursery.start_soon(self._perform, pull, effect)
         if pull.rest_s:

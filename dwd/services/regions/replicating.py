@@ -8,6 +8,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.geo.lagging import Staleness
 from dwd.model.errors import DwError, NothingToDo
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import merging, region_rows
@@ -81,7 +82,7 @@ class Replicating:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
                     for region in wanted - self._followed.keys():
-                        self._followed[region] = one = _Followed(Progress(trio.current_time()))
+                        self._followed[region] = one = _Followed(Progress(Staleness(trio.current_time())))
                         nursery.start_soon(self._follow, region, one)
                     for region in self._followed.keys() - wanted:
                         self._followed.pop(region).scope.cancel()

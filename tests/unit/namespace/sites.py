@@ -14,7 +14,7 @@ from dwd.namespace.region_commands import Acked, EnterRegions, FoundRegions, Put
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Fetch, Piece, catch_up
+from dwd.namespace.sync_receiving import Fetch, Merge, Piece, catch_up
 from tests.unit.namespace.volume import Volume
 
 GROUP = b"g" * 16
@@ -166,6 +166,8 @@ def sync(origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | No
                 answer = sync_sending.answer(snapshot, step)
             case Fetch(pieces):
                 answer = fetched(origin, site, pieces)
+            case Merge():
+                raise AssertionError("active-active realms are synced by merging_sites.py")
             case Transfer():
                 answer = None
                 site.do(step)

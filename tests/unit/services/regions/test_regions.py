@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 from dwd.adapters.wall_clock import BootClock
 from dwd.codec.join_token import JoinToken, TokenKind, encode_token
+from dwd.geo.lagging import Staleness
 from dwd.model.errors import Refusal, RegionRefused, UnknownRegion, Unreachable
 from dwd.model.ids import ROOT, LogIndex, VolumeId
 from dwd.model.region import ROOT_REALM, GeoLevel, RegionId, RegionStanding
@@ -185,7 +186,7 @@ async def test_what_was_here_before_is_acknowledged_at_once() -> None:
         cast("Segments", MemorySegments(volume, MIRROR)),
         cast("SpaceKeeper", None),
     )
-    way = Way(TWO, *parts, cast("RegionCalls", Calls()), Progress(0.0), lambda: 0)
+    way = Way(TWO, *parts, cast("RegionCalls", Calls()), Progress(Staleness(0.0)), lambda: 0)
     with trio.move_on_after(0.3):
         await RegionPuller(way).run()
     assert told == [TellAcked(LogIndex(7))]

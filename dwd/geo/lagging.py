@@ -1,0 +1,57 @@
+"""How far another region is ahead, and how well it answers: figures for those who ask. Times are seconds."""
+
+from collections import deque
+from typing import Final
+
+import attrs
+
+from dwd.model.ids import LogIndex
+
+_ANSWERS_MAX: Final = 4096  # drop the oldest: then more is said to lag than does
+_PROBES_MAX: Final = 20  # drop the oldest
+
+
+@attrs.define
+class Staleness:
+    """Since when we may lack something of a region, by our own clock alone."""
+
+    since: float
+    _complete: deque[tuple[LogIndex, float]] = attrs.field(factory=lambda: deque(maxlen=_ANSWERS_MAX))
+
+    def told(self, upto: LogIndex, now: float) -> None:
+        """It has said that it has nothing behind this index."""
+        self._complete.append((upto, now))
+
+    def reached(self, cursor: LogIndex) -> None:
+        """All up to here is in our state."""
+        while self._complete and self._complete[0][0] <= cursor:
+            self.since = max(self.since, self._complete.popleft()[1])
+
+
+@attrs.define
+class Probes:
+    """The last questions to a region that are answered at once."""
+
+    is_one_way: bool = False  # it has reached us between our last two tries to reach it, both in vain
+    _has_called: bool = False  # since the last
+    _took: deque[float | None] = attrs.field(factory=lambda: deque(maxlen=_PROBES_MAX))
+
+    def note(self, seconds: float | None) -> None:
+        """How long one took; None: it was not answered."""
+        self.is_one_way = self._has_called and seconds is None and list(self._took)[-1:] == [None]
+        self._has_called = False
+        self._took.append(seconds)
+
+    def called(self) -> None:
+        """It has asked us."""
+        self._has_called = True
+
+    @property
+    def round_trip_s(self) -> float:
+        """The least, for others waited for more than the link; 0: not known."""
+        return min((one for one in self._took if one is not None), default=0.0)
+
+    @property
+    def loss(self) -> float:
+        """The share that was not answered."""
+        return self._took.count(None) / max(1, len(self._took))
