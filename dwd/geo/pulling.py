@@ -104,7 +104,7 @@ class Pull:
             return []
         effects: list[Effect] = [*self._fetches()]
         rows = () if self._logging else tuple(_at_once(_ready(self._rows, waits)))
-        if rows:
+        if rows and rows[-1].upto > self.cursor:
             self._logging = True
             entries = tuple(row.entry for row in rows if row.entry is not None)
             effects.append(Log(self.cursor, entries, rows[-1].upto))
@@ -185,7 +185,10 @@ def bytes_of(entry: Shipped) -> int:
 def _ready(rows: Iterable[_Row], waits: Callable[[Shipped], bool]) -> Iterator[_Row]:
     """Those at the front whose bytes are here, and all else that they need."""
     for row in rows:
-        if row.bytes is not _Bytes.HERE or (row.entry is not None and waits(row.entry)):
+        if row.bytes is not _Bytes.HERE:
+            return
+        if row.entry is not None and waits(row.entry):
+            yield _Row(LogIndex(row.upto - 1), None)  # what it waits for may have seen so far, and wait for that
             return
         yield row
 

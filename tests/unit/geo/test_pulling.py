@@ -12,6 +12,7 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.model.units import MIB
 from dwd.namespace.commands import FileData, Shipped, StoreData, Unlink
+from dwd.namespace.region_commands import Confirm
 
 
 def entry(index: int, length: int = 0) -> Shipped:
@@ -172,3 +173,28 @@ def test_a_state_that_says_otherwise_ends_it() -> None:
     pull.logged(LogIndex(1), LogIndex(0))
     assert pull.is_over
     assert pull.next() == []
+
+
+def _merging(index: int) -> Shipped:
+    return Shipped(LogIndex(index), 0, Confirm(), (), ())
+
+
+def test_the_cursor_goes_up_to_a_change_that_waits() -> None:
+    """Else two could wait for each other: a whole sync leaves cursors between changes, and others name these."""
+    pull = Pull(LogIndex(1))
+    pull.next()
+    pull.fed(LogIndex(1), [_merging(9)], LogIndex(9))
+    assert Log(LogIndex(1), (), LogIndex(8)) in pull.next(lambda _: True)
+    pull.logged(LogIndex(8), LogIndex(8))
+    assert pull.next(lambda _: True) == []
+    assert pull.next() == [Log(LogIndex(8), (_merging(9),), LogIndex(9))]
+
+
+def test_with_a_whole_sync_only_what_merges_is_wanted() -> None:
+    """And nothing behind its snapshot."""
+    pull = Pull(LogIndex(1), until=LogIndex(7))
+    pull.next()
+    pull.fed(LogIndex(1), [Shipped(LogIndex(2), 0, Confirm()), _merging(3), _merging(9)], LogIndex(9))
+    assert pull.next() == [Log(LogIndex(1), (_merging(3),), LogIndex(7))]
+    pull.logged(LogIndex(7), LogIndex(7))
+    assert pull.is_over
