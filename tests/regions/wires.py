@@ -30,6 +30,7 @@ class Wire:
 
     target: int
     delay_s: float = 0.0
+    detour_s: float = 0.0  # more, of connections that are made from now on: their callers are farther away
     rate: int = 0  # bytes a second each way, of all connections; 0: no bound
     cut: bool = False  # connections break, and new ones do
     bytes: int = 0  # that have passed, both ways
@@ -95,10 +96,11 @@ class Wire:
     def _pass_on(self, caller: socket.socket, called: socket.socket) -> None:
         """Until either hangs up."""
         ways = {caller: _Way(caller, called, 0), called: _Way(called, caller, 1)}
+        detour_s = self.detour_s
         with caller, called, contextlib.suppress(OSError, ValueError):
             while True:
-                now = time.monotonic()
-                full = now + self.delay_s + _QUEUE_S
+                now, delay_s = time.monotonic(), self.delay_s + detour_s
+                full = now + delay_s + _QUEUE_S
                 sources = [one.source for one in ways.values() if not one.waiting or one.waiting[-1][0] < full]
                 due = [one.waiting[0][0] for one in ways.values() if one.waiting]
                 for source in select.select(sources, [], [], max(0.0, min(due) - now) if due else None)[0]:
@@ -106,7 +108,7 @@ class Wire:
                     if not data:
                         return
                     self.bytes += len(data)
-                    ways[source].waiting.append((self._leaves(ways[source].number, len(data)) + self.delay_s, data))
+                    ways[source].waiting.append((self._leaves(ways[source].number, len(data)) + delay_s, data))
                 for way in ways.values():
                     while way.waiting and way.waiting[0][0] <= time.monotonic():
                         way.sink.sendall(way.waiting.popleft()[1])
