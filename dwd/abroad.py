@@ -25,6 +25,7 @@ from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.conflict_operations import ConflictOperations
 from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_comparing import Comparing
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_forwarding import ChangesOfOthers, Forwarding
 from dwd.services.regions.region_lag import RegionLag
@@ -57,11 +58,12 @@ class Abroad:
     conflicts: ConflictOperations
     pacing: Pacing
     fail_over: FailOver
+    comparing: Comparing
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """What runs where the group is led."""
-        return self.news.run, self.replicating.run, self.fail_over.run_leading
+        return self.news.run, self.replicating.run, self.fail_over.run_leading, self.comparing.run
 
     @property
     def on_applied(self) -> Sequence[Callable[[Command, Outcome], None]]:
@@ -98,6 +100,7 @@ class Abroad:
             hold=self.pacing.hold,
             word=self.fail_over.word,
             vote=self.fail_over.vote,
+            digests=self.comparing.answer,
         )
 
     def changed(self) -> None:
@@ -150,4 +153,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         ConflictOperations(metadata, reader),
         pacing,
         FailOver(metadata, peering.regions, BootClock(), levels),
+        Comparing(metadata.state, snapshots, peering.regions, lambda: replicating.progress, replicating.sync),
     )

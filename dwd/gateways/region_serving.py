@@ -20,6 +20,7 @@ from dwd.wire.peer_messages import PeerDone, PeerReply, encode_peer
 from dwd.wire.region_messages import (
     PACKED_AT_ONCE_BYTES,
     PACKED_SINCE,
+    AskDigests,
     AskFeed,
     AskRegions,
     AskSessions,
@@ -36,6 +37,7 @@ from dwd.wire.region_messages import (
     KnownRegions,
     PackedRequest,
     RealmClosed,
+    RealmDigests,
     RegionRequest,
     SegmentBytes,
     SessionsThere,
@@ -78,6 +80,7 @@ class RegionServices:
     sessions: Callable[[AskSessions], Awaitable[SessionsThere]]
     word: Callable[[RegionId, AskWord], Awaitable[Word]]
     vote: Callable[[RegionId, AskVote], Awaitable[Vote]]
+    digests: Callable[[RegionId, AskDigests], Awaitable[RealmDigests]]
     hold: Hold
 
 
@@ -169,5 +172,7 @@ class RegionServing:
                 return await services.word(self._region, request), b""
             case AskVote():
                 return await services.vote(self._region, request), b""
+            case AskDigests():
+                return await services.digests(self._region, request), b""
             case _:
                 assert_never(request)

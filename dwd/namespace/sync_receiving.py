@@ -54,13 +54,17 @@ Step: TypeAlias = (
 Answer: TypeAlias = Portion | StoreData | None
 
 
-def catch_up(state: State, region: RegionId, begun: Begun) -> Generator[Step, Answer, None]:
-    """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened."""
-    return _CatchUp(state, region, begun).steps()
+def catch_up(state: State, region: RegionId, begun: Begun, *, anew: bool = False) -> Generator[Step, Answer, None]:
+    """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened.
+
+    `anew`: what we had is not to be trusted.
+    """
+    return _CatchUp(state, region, begun, anew=anew).steps()
 
 
 class _CatchUp:
-    def __init__(self, state: State, region: RegionId, begun: Begun) -> None:
+    def __init__(self, state: State, region: RegionId, begun: Begun, *, anew: bool) -> None:
+        self._anew = anew
         self._state = state
         self._region = region
         self._upto = begun.upto
@@ -108,7 +112,7 @@ class _CatchUp:
     def _wanted(self, place: Place, until: InodeNumber, copied: LogIndex, doubtful: tuple[InodeNumber, ...]) -> Wanted:
         known, realms = region_rows.realms(self._state).values(), self._realms()
         roots = tuple(realm.root for realm in known if realm.root and realm.above in realms and realm.id not in realms)
-        me, basis = self._state.volume.region, self._record.basis
+        me, basis = self._state.volume.region, () if self._anew else self._record.basis
         return Wanted(me, tuple(realms), roots, False, place, until, basis, copied, doubtful)  # noqa: FBT003
 
     def _realms(self) -> set[RealmId]:

@@ -86,6 +86,14 @@ REGION_LAGS: Final = _code(
     "REGION_LAGS", Severity.WARNING, "what was changed in one region has not come to another for a while",
     "`dwd region ls` says how much it is; see to the link, and to the room there.",
 )  # fmt: skip
+REGION_DIFFERS: Final = _code(
+    "REGION_DIFFERS", Severity.WARNING, "a region shows something else than the home, though both have the same changes",
+    "What has one home is copied anew by itself. If it stays, compare the mounts; `dwd debug bundle` reports it.",
+)  # fmt: skip
+REGION_UNSHIPPED: Final = _code(
+    "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files of a replaced home that the new one never had",
+    "Look through `unshipped` of its data folder, copy back what is wanted, and delete what is in it.",
+)  # fmt: skip
 METADATA_MIRRORS: Final = _code(
     "METADATA_MIRRORS", Severity.WARNING, "copies of log and state store are missing",
     "Free room on the bricks that are named, or add one on another device.",
@@ -168,7 +176,7 @@ CODES: Final = MappingProxyType(
         code.name: code
         for code in (
             *(NO_LEADER, NODE_REMOVED, NODE_RECOVERING, NODE_UNREACHABLE, REPLICAS_DIFFER, SNAPSHOT_FAILED, CLOCK_SKEW),
-            *(ROTATION_WAITS, REGION_AWAY, REGION_LAGS),
+            *(ROTATION_WAITS, REGION_AWAY, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, SCRUB_LATE, METRICS_UNSERVED),

@@ -29,6 +29,7 @@ from dwd.namespace.commands import Operation
 from dwd.raft.types import Message
 from dwd.wire.region_messages import (
     PACKED_SINCE,
+    AskDigests,
     AskSessions,
     AskVote,
     AskWord,
@@ -41,7 +42,7 @@ from dwd.wire.region_messages import (
 )
 
 PEER_PROTOCOL_LEAST: Final = 1
-PEER_PROTOCOL_MOST: Final = 5  # 2: FoundDamaged; 3: Traced, AskAuthority, TakeAuthority; 4: regions; 5: packed, votes
+PEER_PROTOCOL_MOST: Final = 6  # 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests
 TRACED_SINCE: Final = 3
 
 
@@ -352,6 +353,8 @@ def decode_raft(body: bytes) -> Message:
 def protocol_of(request: PeerRequest) -> int:
     """The oldest version that has this request."""
     match request:
+        case AskDigests():
+            return 6
         case PackedRequest() | AskSessions() | AskWord() | AskVote():
             return PACKED_SINCE
         case JoinRegion():

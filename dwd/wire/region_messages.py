@@ -15,7 +15,7 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
-from dwd.model.region import NO_REGION, RealmId, RegionId
+from dwd.model.region import NO_REGION, RealmId, RegionId, Seen
 from dwd.model.units import KIB
 from dwd.namespace.commands import FileData, Shipped
 from dwd.namespace.outcomes import Outcome
@@ -141,6 +141,12 @@ class AskSessions(msgspec.Struct, frozen=True, array_like=True, tag=29):
     sessions: tuple[SessionId, ...]
 
 
+class AskDigests(msgspec.Struct, frozen=True, array_like=True, tag=30):
+    """What the realms of the other region come to -> RealmDigests; refused unless both have the same changes."""
+
+    position: Seen  # of the sending region (dwd.namespace.comparing)
+
+
 class RegionAccepted(msgspec.Struct, frozen=True, array_like=True, tag=44):
     """What a new region must know."""
 
@@ -227,6 +233,12 @@ class SessionsThere(msgspec.Struct, frozen=True, array_like=True, tag=55):
     sessions: tuple[SessionId, ...]
 
 
+class RealmDigests(msgspec.Struct, frozen=True, array_like=True, tag=56):
+    """Of each that it is the home of."""
+
+    digests: tuple[tuple[RealmId, bytes], ...]
+
+
 RegionRequest: TypeAlias = (
     AskFeed
     | FetchSegment
@@ -241,6 +253,7 @@ RegionRequest: TypeAlias = (
     | AskWord
     | AskVote
     | AskSessions
+    | AskDigests
 )
 RegionReply: TypeAlias = (
     Feed
@@ -253,6 +266,7 @@ RegionReply: TypeAlias = (
     | Word
     | Vote
     | SessionsThere
+    | RealmDigests
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -133,7 +133,7 @@ async def test_a_version_out_of_range_is_refused_with_both_ranges(
         two = cluster.node(TWO)
         newer = await ask(one, two, greeting(least=7, most=9))
         assert isinstance(newer, ProtocolMismatch)
-        assert "versions 7 to 9, this one 1 to 5" in str(newer)
+        assert "versions 7 to 9, this one 1 to 6" in str(newer)
         assert isinstance(await ask(one, two, greeting(least=0, most=0)), ProtocolMismatch)
         monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", 6)
         assert await ask(one, two, greeting(least=1, most=3)) == PeerWelcome(3, ONE)

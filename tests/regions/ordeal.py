@@ -10,6 +10,7 @@ import argparse
 import hashlib
 import json
 import random
+import re
 import secrets
 import shutil
 import signal
@@ -49,6 +50,7 @@ class Summary:
     operations: dict[str, int] = attrs.field(factory=dict)  # by realm; with an errno those that failed
     healed_s: float = 0.0  # from the last fault until all had crossed
     merkle_roots: dict[str, str] = attrs.field(factory=dict)
+    comparisons: int = 0  # that the regions made themselves
     acknowledged_bytes: int = 0  # that nobody removed
     unshipped_bytes: int = 0  # of these: kept aside by a home that was replaced
     lost_bytes: int = 0
@@ -129,6 +131,9 @@ class Ordeal:
             self._violated(f"findings of fsck in {region.name}", [one for one in findings if one["severity"] != "info"])
         self._violated("list other conflicts", [one.name for one in regions if _listed(one) != _listed(regions[0])])
         self._check_bytes(trees[0])
+        logs = "".join(machine.log for region in regions for machine in region.cluster.machines)
+        self.summary.comparisons = logs.count("compared with region")
+        self._violated("the regions found", re.findall(r"compared with region \d+: [1-9].*", logs))
 
     def _check_conflicts(self, region: Region, seen: Tree) -> None:
         listed = {row["kept"]["path"] for row in _listed(region)}

@@ -45,6 +45,7 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
     assert found == {"d0/40": b"never shipped", "only-here": b"never shipped either"}
     (listed,) = one.ask("region ls")["unshipped"]
     assert listed == str(kept)
+    assert "DWFS_REGION_UNSHIPPED" in {row["code"] for row in one.ask("health", check=False)["codes"]}
     for site in (one, two, three):
         assert site.ask("fsck")["findings_total"] == 0
 

@@ -55,7 +55,14 @@ class RegionLag:
 
     def symptoms(self) -> Iterator[Symptom]:
         """What is wrong with other regions, or on the way to them."""
+        if self.regions.me and (kept := len(self.kept())):
+            text = f"{kept} folders in `unshipped` of this node's data folder have files that a new home never had"
+            yield Symptom(health.REGION_UNSHIPPED, "this node", text)
         for row in self.shown():
+            progress = self.replicating.progress.get(RegionId(row.id))
+            if progress is not None and progress.differing:
+                text = f"{len(progress.differing)} directories whose home is region {row.name} are not here as there"
+                yield Symptom(health.REGION_DIFFERS, f"region {row.name}", text)
             if row.state == "away" and row.lag_seconds > _AWAY_S:
                 text = f"nothing has come from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
                 yield Symptom(health.REGION_AWAY, f"region {row.name}", text)

@@ -22,7 +22,7 @@ from dwd.geo.pulling import Ask, Effect, Fetch, Log, Pull, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
-from dwd.model.region import RegionId
+from dwd.model.region import RealmId, RegionId
 from dwd.model.segment import Segment
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import Replicate, Shipped, StoreData
@@ -53,7 +53,10 @@ class Progress:
     staleness: Staleness
     problem: str = ""  # why nothing comes
     whole: bool = False  # a whole sync is to come, though the state does not say so
+    anew: bool = False  # and it is to copy everything
     awaited: Collection[RegionId] = ()  # its next change waits for changes of these
+    compared: float | None = None  # when its realms were last; None: not since it was away, or synced
+    differing: Collection[RealmId] = ()  # then
     pull: Pull | None = None  # the last
     _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer
 
@@ -202,7 +205,7 @@ class RegionPuller:
     def _failed(self, pull: Pull, effect: Ask | Fetch, failure: DwError) -> None:
         if not self._progress.problem:  # once for each time that it is away, whatever else is tried
             _log.warning("nothing comes from region %d: %s", self._region, failure)
-        self._progress.problem = str(failure)
+        self._progress.problem, self._progress.compared = str(failure), None
         pull.failed(effect)
 
     # ---- bytes ----

@@ -73,6 +73,7 @@ class RegionSyncer:
         except* DwError as failures:
             await self._broken_off(_first(failures))
         else:
+            self._progress.anew, self._progress.compared = False, None
             _log.info("all of region %d is here: what it does from now on follows", region)
         finally:
             await self._remove_unnamed()
@@ -90,7 +91,7 @@ class RegionSyncer:
         copied = merging.copied_from(self._metadata.state)
         begun = await self._ask(BeginSync(), SyncBegun)
         self._progress.problem = ""
-        steps = catch_up(self._metadata.state, self._way.region, begun.begun)
+        steps = catch_up(self._metadata.state, self._way.region, begun.begun, anew=self._progress.anew)
         told = next(steps)
         if isinstance(told, Transfer):
             await self._log(told)  # now the state knows of every new home, and what is here and not there

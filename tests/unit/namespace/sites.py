@@ -146,14 +146,16 @@ def fetched(origin: Site, site: Site, pieces: tuple[Piece, ...]) -> StoreData:
     return StoreData(site.segment(content), tuple(files))
 
 
-def sync(origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None) -> bool:
+def sync(
+    origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None, *, anew: bool = False
+) -> bool:
     """A whole sync; after so many steps it is broken off. Says whether it came to its end; `told`: all steps."""
     snapshot = State(MemoryStore())
     for key, value in origin.rows().items():
         snapshot.store.put(key, value)
     snapshot.reload()
     answer: object = None
-    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot))
+    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot), anew=anew)
     for _ in range(steps):
         try:
             step = going.send(answer)  # type: ignore[arg-type]

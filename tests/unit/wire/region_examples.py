@@ -53,6 +53,7 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.FetchFiles((FileData(InodeNumber(2), ((0, 5, 0),)),), 5),
     wire.PackedRequest(b"packed"),
     wire.AskSessions((SessionId(b"s" * 16),)),
+    wire.AskDigests(((RegionId(1), LogIndex(3)),)),
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RegionAccepted(RegionId(2), b"g" * 16, 7, (_REGION,), (_REALM,)),
@@ -67,4 +68,5 @@ REGION_REPLIES: Final[list[PeerReply]] = [
     wire.Vote("it has more of the last home", 3),
     wire.PackedReply(3, b"packed"),
     wire.SessionsThere((SessionId(b"s" * 16),)),
+    wire.RealmDigests(((RealmId(0), b"d"),)),
 ]
