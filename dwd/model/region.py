@@ -76,6 +76,14 @@ def realm_maker(realm: RealmId) -> RegionId:
     return RegionId(realm % _REGIONS)
 
 
+class ConflictKind(IntEnum):
+    """What two regions did without knowing of each other."""
+
+    NAME = 1  # they gave one name to two things
+    CONTENT = 2  # they wrote to one file
+    REMOVAL = 3  # one removed what the other wrote to
+
+
 class LagTarget(msgspec.Struct, frozen=True):
     """Within which time every change is to be in the other regions."""
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
-from dwd.model.region import RegionId, Stamp
+from dwd.model.region import ConflictKind, RegionId, Stamp
 from dwd.namespace import keys, merge_rows, region_rows
 from dwd.namespace.changes import NOBODY, Change, is_kept
 from dwd.namespace.commands import (
@@ -22,7 +22,7 @@ from dwd.namespace.commands import (
     StoreData,
     Unlink,
 )
-from dwd.namespace.merge_rows import ConflictKind, ConflictRecord, Touch, TouchRecord, touches
+from dwd.namespace.merge_rows import ConflictRecord, Touch, TouchRecord, touches
 from dwd.namespace.outcomes import Done
 from dwd.namespace.state import State
 

@@ -21,6 +21,7 @@ from dwd.namespace.region_commands import (
     Acked,
     CastVote,
     Confirm,
+    Contest,
     EndVoting,
     EnterRegions,
     FoundRegions,
@@ -357,10 +358,7 @@ class Shipped(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=35):
-    """Apply what a region shipped, and have its outbox up to `upto` by that; void if we are not at `after`.
-
-    The value is where we are now.
-    """
+    """Apply what a region shipped, up to `upto` of its outbox; void if we are not at `after`. Value: where we are."""
 
     region: RegionId
     after: LogIndex
@@ -383,6 +381,7 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     data: StoreData | None = None  # in a segment of ours
     realms: tuple[PutRealm, ...] = ()  # in the first and the last: all that it knows
     seen: Seen = ()  # in the first and the last: what that region had of others
+    contests: tuple[Contest, ...] = ()  # of `inodes`
 
 
 OfAgreement: TypeAlias = Promise | CastVote | EndVoting | Confirm | SettleConflict  # what no region decides alone

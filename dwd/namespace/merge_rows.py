@@ -5,17 +5,18 @@ a: directories that became one with another. h: what each region has said last. 
 """
 
 from collections.abc import Iterator
-from enum import IntEnum, IntFlag
+from enum import IntFlag
 
 import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.model.region import RegionId, Seen, Stamp
+from dwd.model.region import ConflictKind, RegionId, Seen, Stamp
 from dwd.model.segment import Extent
 from dwd.namespace import keys, records
 from dwd.namespace.commands import Shippable
 from dwd.namespace.records import MergedRecord, NameRecord
+from dwd.namespace.region_commands import Contest
 from dwd.namespace.state import State
 
 
@@ -59,14 +60,6 @@ class HeardRecord(msgspec.Struct, frozen=True, array_like=True):
     stamp: Stamp
     seen: Seen
     newest: LogIndex  # of its changes: a Confirm is none
-
-
-class ConflictKind(IntEnum):
-    """What two regions did without knowing of each other."""
-
-    NAME = 1  # they gave one name to two things
-    CONTENT = 2  # they wrote to one file
-    REMOVAL = 3  # one removed what the other wrote to
 
 
 class ConflictRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -180,6 +173,22 @@ def find_conflict(state: State, number: InodeNumber) -> ConflictRecord | None:
 def put_conflict(state: State, number: InodeNumber, record: ConflictRecord) -> None:
     """Keep a conflict."""
     state.put(keys.conflict(number), CONFLICT.encode(record))
+
+
+def contest(state: State, number: InodeNumber) -> Contest | None:
+    """What conflicts have left of an inode; None: nothing."""
+    found, beside = find_conflict(state, number), tuple(one for one in _named(state, number) if one[2])
+    if found is None:
+        return Contest(number, None, beside) if beside else None
+    return Contest(number, (found.kind, found.time, found.region, found.loser, found.other, found.is_settled), beside)
+
+
+def put_contest(state: State, told: Contest) -> None:
+    """Have it as another region has."""
+    if told.conflict is not None:
+        put_conflict(state, told.number, ConflictRecord(state.index, *told.conflict))
+    for parent, name, wanted in told.names:
+        put_name(state, told.number, parent, name, wanted)
 
 
 def lost_updates(state: State) -> int:

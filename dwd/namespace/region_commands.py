@@ -3,7 +3,7 @@
 import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex, VolumeId
-from dwd.model.region import NO_REGION, ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.region import NO_REGION, ROOT_REALM, ConflictKind, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 
 
 class FoundRegions(msgspec.Struct, frozen=True, array_like=True, tag=31):
@@ -67,6 +67,14 @@ class SettleConflict(msgspec.Struct, frozen=True, array_like=True, tag=41):
     """Somebody has looked at a conflict, and both files are to stay."""
 
     number: InodeNumber  # of the one that was kept
+
+
+class Contest(msgspec.Struct, frozen=True, array_like=True):
+    """What conflicts have left of an inode, as a whole sync brings it."""
+
+    number: InodeNumber
+    conflict: tuple[ConflictKind, int, RegionId, RegionId, InodeNumber, bool] | None  # table x, from `kind` on
+    names: tuple[tuple[InodeNumber, bytes, bytes], ...]  # (directory, name, the name that it wanted)
 
 
 class Acked(msgspec.Struct, frozen=True, array_like=True, tag=37):

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.region import Stamp
+from dwd.model.region import ConflictKind, Stamp
 from dwd.model.segment import Placed
 from dwd.namespace import files, keys, merge_rows, records, tree
 from dwd.namespace.changes import NOBODY, is_kept, kept_number, maker
@@ -16,7 +16,7 @@ from dwd.namespace.commands import (
     SetAttributes,
     StoreData,
 )
-from dwd.namespace.merge_rows import ConflictKind, Touch, touches
+from dwd.namespace.merge_rows import Touch, touches
 from dwd.namespace.outcomes import Done
 from dwd.namespace.resolving_names import Naming
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
-from dwd.model.region import RegionId
+from dwd.model.region import ConflictKind, RegionId
 from dwd.namespace import keys, merge_rows, region_rows, tree
 from dwd.namespace.change_effects import Effects, Place
 from dwd.namespace.changes import NOBODY, maker
@@ -20,7 +20,7 @@ from dwd.namespace.commands import (
     Unlink,
 )
 from dwd.namespace.conflict_names import conflict_names
-from dwd.namespace.merge_rows import ConflictKind, Touch, touches
+from dwd.namespace.merge_rows import Touch, touches
 
 
 class Naming(Effects):

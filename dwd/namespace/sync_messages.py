@@ -11,7 +11,7 @@ import msgspec
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import RealmId, RegionId, Seen
-from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.region_commands import Contest, PutRealm
 
 Place: TypeAlias = tuple[InodeNumber, int]  # all before this inode, and of it what is before this hash or byte
 
@@ -46,6 +46,7 @@ class FileCopy(msgspec.Struct, frozen=True, array_like=True):
     extents: tuple[tuple[int, int, bool], ...] = ()  # (offset, length, whether the other lacks these bytes)
     begin: int = 0
     end: int = 0
+    contest: Contest | None = None
 
 
 class Listing(msgspec.Struct, frozen=True, array_like=True):

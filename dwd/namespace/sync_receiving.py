@@ -166,8 +166,9 @@ class _CatchUp:
         rows = tuple(copy.inode for copy in files if not copy.begin)
         xattrs = tuple(change for copy in files if not copy.begin for change in _xattrs(state, copy))
         holes = tuple(hole for copy in files if state.find_inode(copy.inode.number) for hole in _holes(copy))
+        contests = tuple(copy.contest for copy in files if copy.contest is not None)
         if rows or holes:
-            yield Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes)
+            yield Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
         for pieces in _grouped(piece for copy in files for piece in _pieces(copy)):
             data = yield Fetch(pieces)
             if not isinstance(data, StoreData):

@@ -7,7 +7,7 @@ from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId
-from dwd.namespace import keys, records, region_rows, taking_over
+from dwd.namespace import keys, merge_rows, merging, records, region_rows, taking_over
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
@@ -119,7 +119,8 @@ def _file(state: State, inode: Inode, begin: int, since: LogIndex) -> FileCopy:
         else:
             extents.append((offset, extent.length, is_new))
     end = found[-1][0] + found[-1][1].length if len(found) == _PIECE_ROWS else FILE_BYTES_MAX
-    return FileCopy(inode, xattrs, tuple(extents), begin, end)
+    contest = merge_rows.contest(state, inode.number) if not begin and merging.merges(state, inode.realm) else None
+    return FileCopy(inode, xattrs, tuple(extents), begin, end, contest)
 
 
 def _names(state: State, wanted: Wanted) -> Portion:

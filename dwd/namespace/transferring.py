@@ -41,6 +41,8 @@ def transfer(state: State, op: Transfer) -> Done:
         taking_over.copy_all(state, op.region)
     for row in op.inodes:
         _put_inode(state, row)
+    for contest in op.contests:
+        merge_rows.put_contest(state, contest)
     for number, name, value in op.xattrs:
         _put_xattr(state, number, name, value)
     for parent, name, number in op.entries:
@@ -70,6 +72,8 @@ def _check(state: State, op: Transfer) -> None:
         if row.size > FILE_BYTES_MAX or (known is not None and known.kind != row.kind):
             raise NamespaceRefusal(errno.EINVAL)
     coming = {row.number for row in op.inodes}
+    if any(contest.number not in coming for contest in op.contests):
+        raise NamespaceRefusal(errno.EINVAL)
     for parent, _, number in op.entries:
         for needed in (parent, number) if number else ():
             if needed not in coming and state.find_inode(needed) is None:
@@ -108,7 +112,7 @@ def _put_entry(state: State, parent: InodeNumber, name: bytes, number: InodeNumb
         return
     inode, directory = state.inode(number), state.inode(parent)
     state.put_entry(parent, name, inode)
-    if merging.merges(state, inode.realm):
+    if merging.merges(state, inode.realm) and state.store.get(keys.name(number, parent, name)) is None:
         merge_rows.put_name(state, number, parent, name, b"")
     carries = inode.is_directory or inode.is_regular
     protection = directory.protection if carries and inode.protection is None else inode.protection

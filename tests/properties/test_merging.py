@@ -1,6 +1,7 @@
 """Three regions change one tree, hear of each other in any causal order, and come to the same, with nothing lost.
 
-DWFS_HISTORIES=20000 runs so many histories from seeds, and all interleavings of three changes in each of two regions.
+DWFS_HISTORIES=20000 runs so many histories from seeds, all interleavings of three changes in each of two regions, and
+all histories of four changes in two and three.
 """
 
 import os
@@ -16,13 +17,15 @@ from dwd.model.checks import InvariantViolated
 from dwd.model.ids import ROOT
 from dwd.namespace import merging, resolving
 from dwd.namespace.commands import MakeNode, Operation, RemoveDirectory, Rename, Unlink
+from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import lookup
-from tests.unit.namespace.merging_histories import run
+from tests.unit.namespace.merging_histories import Choose, run, run_rough
 from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
 
 HISTORIES = int(os.environ.get("DWFS_HISTORIES", "60"))
 IS_LONG = HISTORIES > 60
 STEPS = 14
+_Move = tuple[int, int, frozenset[int]]  # a region, a kind of change, and which earlier moves it has heard of
 
 
 @given(st.data())
@@ -37,10 +40,22 @@ def test_histories_from_seeds() -> None:
     _histories(HISTORIES)
 
 
-def _histories(number: int) -> None:
+@given(st.data())
+@settings(max_examples=40, deadline=None, derandomize=True)
+def test_any_rough_history(data: st.DataObject) -> None:
+    """With clocks that are an hour wrong, whole syncs, and a region that is expelled and comes back."""
+    run_rough(lambda below: data.draw(st.integers(0, below - 1)), STEPS)
+
+
+def test_rough_histories_from_seeds() -> None:
+    """Longer ones."""
+    _histories(HISTORIES, run_rough)
+
+
+def _histories(number: int, play: Callable[[Choose, int], object] = run) -> None:
     for seed in range(number):
         try:
-            run(random.Random(seed).randrange, 2 * STEPS)
+            play(random.Random(seed).randrange, 2 * STEPS)
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise
@@ -89,6 +104,49 @@ def _play(order: tuple[int, ...], kinds: tuple[int, ...], hears: int | None) -> 
     assert both[0].tree() == both[1].tree(), (order, kinds, hears)
     for site in both:
         site.check()
+
+
+@pytest.mark.parametrize("regions", [2, 3])
+def test_every_history_of_a_few_changes(regions: int) -> None:
+    """Each change in any region, of any kind, and with anything heard before it that can be: up to four, if long."""
+    count = _explore(regions, (), 4 if IS_LONG else 2)
+    print(f"{count} histories of {regions} regions")  # noqa: T201 - for who runs the long form
+
+
+def _explore(regions: int, moves: tuple[_Move, ...], left: int) -> int:
+    """Check these moves, and all that can follow; how many histories that were."""
+    every = _after(regions, moves)
+    if every is None:
+        return 0
+    exchange(every, 20)
+    for site in every:
+        assert site.tree() == every[0].tree(), moves
+        site.check()
+    return 1 + sum(_explore(regions, (*moves, move), left - 1) for move in _moves(regions, moves) if left)
+
+
+def _moves(regions: int, before: tuple[_Move, ...]) -> Iterator[_Move]:
+    """Who knows a change knows all that its region knew, and everybody knows his own."""
+    sets = (frozenset(one) for size in range(len(before) + 1) for one in combinations(range(len(before)), size))
+    for known, who in product(sets, range(regions)):
+        if all(its <= known if at in known else maker != who for at, (maker, _, its) in enumerate(before)):
+            yield from ((who, kind, known) for kind in range(4))
+
+
+def _after(regions: int, moves: tuple[_Move, ...]) -> list[Site] | None:
+    """The regions when all were made; None: the last means nothing."""
+    every = sites(regions)
+    make(every[0], b"f", 1)
+    exchange(every, 2)
+    heard: list[frozenset[int]] = [frozenset()] * regions
+    for at, (who, kind, known) in enumerate(moves):
+        for earlier in sorted(known - heard[who]):
+            assert every[who].fetch(every[moves[earlier][0]], 3 + at, 1) == 1
+        heard[who] = known | {at}
+        operation = _change(every[who], kind)
+        if operation is None or not isinstance(every[who].outcome(operation, 3 + at), Done):
+            return None
+    return every
 
 
 def _nothing(*_: object, **__: object) -> bool:

@@ -16,13 +16,13 @@ import attrs
 from dwd.model.errors import NamespaceRefusal, NothingToDo, Refusal, UnknownConflict
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
-from dwd.model.region import RegionId
+from dwd.model.region import ConflictKind, RegionId
 from dwd.model.units import KIB, MIB, NS_PER_S
 from dwd.namespace import merge_rows, region_rows
 from dwd.namespace.commands import Operation, Rename, Unlink
 from dwd.namespace.contested import is_manual
 from dwd.namespace.locating import paths, resolve
-from dwd.namespace.merge_rows import ConflictKind, ConflictRecord
+from dwd.namespace.merge_rows import ConflictRecord
 from dwd.namespace.region_commands import SettleConflict
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader

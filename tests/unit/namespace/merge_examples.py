@@ -3,11 +3,11 @@
 import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
-from dwd.model.region import RegionId, Stamp
+from dwd.model.region import ConflictKind, RegionId, Stamp
 from dwd.model.segment import Extent
 from dwd.namespace import merge_rows, records
 from dwd.namespace.commands import Unlink
-from dwd.namespace.merge_rows import ChangeRecord, ConflictKind, ConflictRecord, HeardRecord, LostRecord, TouchRecord
+from dwd.namespace.merge_rows import ChangeRecord, ConflictRecord, HeardRecord, LostRecord, TouchRecord
 from dwd.namespace.records import MergedRecord, NameRecord
 
 FILE, PARENT, LARGE = InodeNumber(2), InodeNumber(1), InodeNumber(1 << 47)

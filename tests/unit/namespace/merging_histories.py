@@ -5,13 +5,15 @@ is in a file, unless somebody who saw it removed it.
 """
 
 from collections.abc import Callable
+from itertools import permutations
 from typing import Final, TypeAlias
 
 import msgspec
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
-from dwd.namespace import keys, merge_rows, merging
+from dwd.model.region import FOUNDER, RegionStanding
+from dwd.namespace import comparing, keys, merge_rows, merging
 from dwd.namespace.commands import (
     Link,
     MakeNode,
@@ -27,11 +29,12 @@ from dwd.namespace.commands import (
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import list_directory
 from dwd.namespace.region_commands import Confirm
-from tests.unit.namespace.merging_sites import DIRECTORY, FILE, LINK, Site, exchange, quieten, sites, write
+from tests.unit.namespace.merging_sites import DIRECTORY, FILE, LINK, Site, exchange, quieten, sites, sync, write
 
 Choose: TypeAlias = Callable[[int], int]  # a number below the one that is given
 
 SKEW: Final = 29_000_000_000  # ns: twice this is the most that is not refused; a step of a history takes 2 ns at most
+HOUR: Final = 3600_000_000_000  # ns
 TOKEN: Final = 4  # bytes: what is written is made of whole ones, each of its own, at places that are whole ones
 NAMES: Final = (b"a", b"b", b"c")
 
@@ -137,7 +140,8 @@ class History:
         first, *others = self.sites
         for site in others:
             assert site.tree() == first.tree(), f"region {site.number} shows another tree"
-            assert _conflicts(site) == _conflicts(first), f"region {site.number} shows other conflicts"
+            assert self._conflicts(site) == self._conflicts(first), f"region {site.number} shows other conflicts"
+            assert _digests(site) == _digests(first), f"region {site.number} has another digest"
         assert merge_rows.lost_updates(first.state) == 0
         for site in self.sites:
             site.check()
@@ -145,6 +149,68 @@ class History:
             assert len(there) + 1 + len(list(site.state.orphans())) == site.state.volume.inodes, "something is nowhere"
         lost = self.written - self.removed - _tokens(first)
         assert not lost, f"nobody removed {sorted(lost)}"
+
+    def _conflicts(self, site: Site) -> object:
+        """Their rows and names, without the index of our log."""
+        tables = [site.state.store.range(*keys.table(letter)) for letter in (b"x", b"n", b"a")]
+        return [(key, msgspec.msgpack.decode(raw)[1:]) for rows in tables for key, raw in rows]
+
+
+class RoughHistory(History):
+    """Clocks are an hour wrong, whole syncs come in between, and a region may be expelled and come back as a new one."""
+
+    def __init__(self, choose: Choose) -> None:
+        super().__init__(choose)
+        self.now = 2 * HOUR
+        for site in self.sites:
+            site.skew = (0, 0, HOUR, -HOUR)[choose(4)]
+
+    def step(self) -> None:
+        """What comes from too far ahead is refused, until the time has passed."""
+        kind = self.choose(16)
+        if kind == 0:
+            self.now += HOUR
+        elif kind == 1:
+            at = self.choose(3)
+            sync(self.sites[at], self.sites[at - 1 - self.choose(2)], self.now)
+        elif kind == 2 and self.sites[-1].number == 3:
+            self._expel()
+        else:
+            super().step()
+
+    def _set_clocks(self) -> None:
+        """Somebody sets them right, and ends the syncs that were broken off."""
+        self.now += 2 * HOUR
+        for site in self.sites:
+            site.skew = 0
+        for _ in range(2):
+            for site in self.sites:
+                site.do(Confirm(), self.now)  # a sync may have taken another's cursor beyond its last change
+            exchange(self.sites, self.now)
+            for site, other in permutations(self.sites, 2):
+                if site.is_torn(other):
+                    sync(site, other, self.now)
+
+    def _expel(self) -> None:
+        """As `dwd region remove` allows it: all of it has crossed. It joins again while nobody writes."""
+        self._set_clocks()
+        quieten(self.sites, self.now)
+        gone, new = self.sites.pop(), Site(4, 4)
+        for site in self.sites:
+            site.do(site.about(new.number, RegionStanding.ACTIVE), self.now)
+        self.sites.append(new)
+        for site in self.sites:
+            site.do(site.about(gone.number, RegionStanding.REMOVED), self.now)
+        sync(new, self.sites[0], self.now)
+
+    def finish(self) -> None:
+        """With clocks that agree."""
+        self._set_clocks()
+        super().finish()
+
+    def _conflicts(self, site: Site) -> object:
+        """Of all that is there: a region that joins is told nothing of what was gone by then."""
+        return [merge_rows.contest(site.state, number) for _, _, number, _ in _entries(site)]
 
 
 def _entries(site: Site) -> list[tuple[InodeNumber, bytes, InodeNumber, bool]]:
@@ -167,10 +233,8 @@ def _tokens(site: Site) -> set[bytes]:
     return {raw[at : at + TOKEN] for raw in contents for at in range(0, len(raw), TOKEN)} - {bytes(TOKEN)}
 
 
-def _conflicts(site: Site) -> list[tuple[bytes, object]]:
-    """Their rows and names, without the index of our log."""
-    tables = [site.state.store.range(*keys.table(letter)) for letter in (b"x", b"n", b"a")]
-    return [(key, msgspec.msgpack.decode(raw)[1:]) for rows in tables for key, raw in rows]
+def _digests(site: Site) -> comparing.Digests:
+    return comparing.digests(site.state, FOUNDER, lambda _: None)
 
 
 def run(choose: Choose, steps: int, number: int = 3) -> History:
@@ -180,3 +244,11 @@ def run(choose: Choose, steps: int, number: int = 3) -> History:
         history.step()
     history.finish()
     return history
+
+
+def run_rough(choose: Choose, steps: int) -> None:
+    """A whole rough one."""
+    history = RoughHistory(choose)
+    for _ in range(steps):
+        history.step()
+    history.finish()

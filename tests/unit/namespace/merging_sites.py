@@ -1,7 +1,8 @@
 """Regions in memory that may all change one tree: what one did reaches another when a test says so."""
 
+import errno
 import stat
-from itertools import accumulate, count
+from itertools import accumulate, count, permutations
 
 from msgspec.structs import replace
 
@@ -38,7 +39,7 @@ from tests.unit.namespace.compaction import plan_compaction
 
 SEED = 7
 GROUP = bytes(range(16))
-NAMES = {1: "eu", 2: "us", 3: "asia"}
+NAMES = {1: "eu", 2: "us", 3: "asia", 4: "asia-again"}
 FILE, DIRECTORY, LINK = stat.S_IFREG | 0o644, stat.S_IFDIR | 0o755, stat.S_IFLNK | 0o777
 _NONE = Protection(1, 0)
 _segments = count(1)
@@ -103,13 +104,24 @@ class Site:
         assert record is not None
         return record.applied
 
+    def is_torn(self, other: "Site") -> bool:
+        """Whether a whole sync of another has to come, or to end."""
+        record = region_rows.find_region(self.state, other.number)
+        return record is not None and record.torn
+
+    def replicate(self, operation: Replicate, now: int) -> None:
+        """It may be refused only for a stamp that is far ahead of our clock."""
+        outcome = self.outcome(operation, now)
+        is_ahead = any(merging.is_ahead(entry, self.clock) for entry in operation.entries)
+        assert isinstance(outcome, Done) or (is_ahead and outcome.number == errno.ETIME), (operation, outcome)
+
     def fetch(self, other: "Site", now: int, limit: int = 1000) -> int:
         """Have some of what another region did, with its bytes in segments of our own; says how much came."""
         after = self.cursor(other)
         entries = _shipped(other, after, limit)
         if not entries:
             return 0
-        self.do(Replicate(other.number, after, entries, entries[-1].index), now)
+        self.replicate(Replicate(other.number, after, entries, entries[-1].index), now)
         return sum(entry.index <= self.cursor(other) for entry in entries)
 
     def repeat(self, other: "Site", now: int) -> None:
@@ -245,16 +257,20 @@ def sync(site: Site, origin: Site, now: int) -> None:
             case Merge(upto=upto):
                 after = site.cursor(origin)
                 entries = tuple(entry for entry in _shipped(origin, after, 0) if entry.meant is not None)
-                if site.do(Replicate(origin.number, after, entries, upto), now).value != upto:
-                    return  # something of a third region has to come first: it is broken off
+                site.replicate(Replicate(origin.number, after, entries, upto), now)
+                if site.cursor(origin) != upto:
+                    return  # something has to come first: it is broken off
             case _:
                 site.do(step, now)
 
 
 def exchange(all_sites: list[Site], now: int) -> None:
     """Everybody has what everybody did."""
-    while sum(site.fetch(other, now) for site in all_sites for other in all_sites if other is not site):
-        pass
+    pairs, before = list(permutations(all_sites, 2)), None
+    while (cursors := [site.cursor(other) for site, other in pairs]) != before:
+        before = cursors
+        for site, other in pairs:
+            site.fetch(other, now)
 
 
 def quieten(all_sites: list[Site], now: int) -> None:

@@ -25,6 +25,8 @@ def test_what_was_written_before_is_read() -> None:
     replicate = Replicate(RegionId(1), LogIndex(7), (SHIPPED, replace(SHIPPED, operation=realm)), LogIndex(12))
     assert decode_command(pinned("commands_v1.8.txt")["Replicate"]) == command(replicate)
     assert decode_command(pinned("commands_v1.8.txt")["PutRealm"]) == command(realm)
+    before, now = (decode_command(pinned(f"commands_v1.{minor}.txt")["Transfer"]) for minor in (10, 11))
+    assert before == now
     for name, raw in pinned("records_v1.5.txt").items():
         record, layout = RECORDS[name]
         if isinstance(record, RealmRecord):
@@ -42,6 +44,7 @@ def test_what_differs_from_before() -> None:
     new = {"Promise", "CastVote", "EndVoting", "LimitRegion"}
     assert differing("commands_v1.8.txt", "commands_v1.9.txt") == WITH_REALMS | new
     assert differing("commands_v1.9.txt", "commands_v1.10.txt") == {"LeaveWhiteout"}
+    assert differing("commands_v1.10.txt", "commands_v1.11.txt") == {"Transfer"}
     assert {
         name for name in differing("records_v1.4.txt", "records_v1.5.txt") if name in pinned("records_v1.4.txt")
     } == {*("V", "V-levels", "I", "I-protected", "I-level")}

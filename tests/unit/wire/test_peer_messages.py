@@ -143,7 +143,8 @@ def test_bytes_have_not_changed() -> None:
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
     assert said == (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
-    assert set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) < set(said)
+    (grown,) = set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) - set(said)
+    assert wire.decode_peer_reply(bytes.fromhex(grown.removeprefix("SyncAnswer "))) in REPLIES
 
 
 def test_what_earlier_versions_say() -> None:
