@@ -87,7 +87,7 @@ REGION_LAGS: Final = _code(
     "`dwd region ls` says how much it is; see to the link, and to the room there.",
 )  # fmt: skip
 REGION_DIFFERS: Final = _code(
-    "REGION_DIFFERS", Severity.WARNING, "a region shows something else than the home, though both have the same changes",
+    "REGION_DIFFERS", Severity.WARNING, "this region differs from a home, though both have the same changes",
     "What has one home is copied anew by itself. If it stays, compare the mounts; `dwd debug bundle` reports it.",
 )  # fmt: skip
 REGION_UNSHIPPED: Final = _code(

@@ -122,7 +122,8 @@ class Ordeal:
     def _check(self) -> None:
         self.say("checking")
         regions = self._world.regions
-        trees = [tree(region.mounted.path) for region in regions]
+        with ThreadPoolExecutor() as threads:
+            trees = list(threads.map(tree, (region.mounted.path for region in regions)))
         for region, seen in zip(regions, trees, strict=True):
             self.summary.merkle_roots[region.name] = merkle_root(seen)
             self._violated(f"paths that differ in {region.name}", list(_differences(trees[0], seen)))

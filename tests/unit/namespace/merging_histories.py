@@ -157,7 +157,7 @@ class History:
 
 
 class RoughHistory(History):
-    """Clocks are an hour wrong, whole syncs come in between, and a region may be expelled and come back as a new one."""
+    """Clocks are an hour wrong, whole syncs come in between, and a region may be expelled and join again."""
 
     def __init__(self, choose: Choose) -> None:
         super().__init__(choose)
