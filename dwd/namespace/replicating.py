@@ -82,7 +82,8 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
             at = entry.index
             break
     _merge(state, op.region, merged, dispatch, came)
-    state.volume.clock = max(state.volume.clock, *(entry.time for entry in op.entries), 0)
+    times = (entry.time for entry in op.entries if not merging.is_ahead(entry, now))
+    state.volume.clock = max(state.volume.clock, *times, 0)
     state.time, state.origin = now, NO_REGION
     _arrive(state, op.region, at, came)
     return Done(tuple(came.inodes.values()), tuple(came.orphans), at)

@@ -126,6 +126,14 @@ def test_a_clock_that_is_far_ahead(both: list[Site]) -> None:
     assert names(eu) == {}
 
 
+def test_a_stamp_from_next_year_does_not_move_our_clock() -> None:
+    """What a home did is applied with its time; our own changes would bear it for a year, and others refuse them."""
+    eu, us = sites(2, (365 * 86_400 * 1_000_000_000, 0), RealmMode.HOME)
+    make(eu, b"f", NOON)
+    assert us.fetch(eu, NOON) == 1
+    assert us.state.volume.clock == NOON
+
+
 def iter_outbox(origin: Site, to: Site) -> Iterator[Replicate]:
     """What the other would log of it."""
     for index, row in outbox.shipped(origin.state, to.cursor(origin), 1, 1 << 20):
