@@ -33,7 +33,10 @@ class KeptFiles:
 
     def names(self) -> Sequence[str]:
         """Where they are, as people are shown paths."""
-        found = self._path.iterdir() if self._path.is_dir() else ()
+        try:
+            found = list(self._path.iterdir())
+        except OSError:  # there are none, or an operator has just taken them away
+            return ()
         return sorted(shown_name(os.fsencode(one)) for one in found if one.suffix != _NEW)
 
     def begin(self, name: str) -> None:

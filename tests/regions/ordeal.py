@@ -180,8 +180,9 @@ def _listed(region: Region) -> list[dict[str, Any]]:
 
 
 def _unshipped(region: Region) -> Iterator[tuple[str, bytes]]:
-    """Paths and contents of what is kept on any of its nodes."""
-    for folder in (one for machine in region.cluster.machines for one in machine.data.glob("unshipped/*")):
+    """Paths and contents of what is kept on those of its nodes whose health says so."""
+    nodes = [one for one in region.cluster.machines if "DWFS_REGION_UNSHIPPED" in str(one.ask("health", check=False))]
+    for folder in (one for machine in nodes for one in machine.data.glob("unshipped/*")):
         yield from ((str(path.relative_to(folder)), path.read_bytes()) for path in folder.rglob("*") if path.is_file())
 
 

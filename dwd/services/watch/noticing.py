@@ -24,6 +24,6 @@ def every_symptom(
     if administration.consensus.leads:
         yield from scrub_symptoms(scrubber.status())
         yield from (Symptom(health.ROTATION_WAITS, "authority", text) for text in authority.problems())
-        yield from regions.symptoms()
+    yield from regions.symptoms()
     if administration.metrics_problem:
         yield Symptom(health.METRICS_UNSERVED, "metrics", administration.metrics_problem)
