@@ -64,9 +64,16 @@ def named(change: Change) -> set[InodeNumber]:
 
 
 def _beside(state: State, numbers: Iterable[InodeNumber]) -> tuple[InodeNumber, ...]:
-    """Which files those were made to stand beside that were kept in a conflict; 0: of all others."""
-    known = (merge_rows.find_conflict(state, number) if number & _KEPT_BIT else None for number in numbers)
-    return tuple(NOBODY if one is None else one.other for one in known)
+    """Which files those were made to stand beside that were kept in a conflict; others are their own. 0: no name."""
+    return tuple(_stands_beside(state, number) for number in numbers)
+
+
+def _stands_beside(state: State, number: InodeNumber) -> InodeNumber:
+    if number & _KEPT_BIT:
+        known = merge_rows.find_conflict(state, number)
+        return NOBODY if known is None else known.other
+    inode = state.find_inode(number)
+    return number if inode is not None and inode.links else NOBODY
 
 
 def kept_number(stamp: Stamp, place: int) -> InodeNumber:

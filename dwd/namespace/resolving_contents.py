@@ -64,7 +64,8 @@ class Writing(Naming):
         if not inode.is_regular:
             return
         if not inode.links:
-            if not self._unseen(number, Touch.REMOVED):
+            had_name = any(self._change.meant[at : at + 1])  # a removal that it saw may have come to nothing there
+            if not (had_name or self._unseen(number, Touch.REMOVED)):
                 return
             self._attach(inode, *self._last_place(inode))
             self._conflict(ConflictKind.REMOVAL, number, self._change.stamp.region, NOBODY)

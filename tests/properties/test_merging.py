@@ -52,6 +52,11 @@ def test_rough_histories_from_seeds() -> None:
     _histories(HISTORIES, run_rough)
 
 
+def test_a_removal_that_came_to_nothing_where_it_was_seen() -> None:
+    """With a third region's earlier change it does remove the file: what was written to that since must stay."""
+    run_rough(random.Random(2968).randrange, 2 * STEPS)
+
+
 def _histories(number: int, play: Callable[[Choose, int], object] = run) -> None:
     for seed in range(number):
         try:
