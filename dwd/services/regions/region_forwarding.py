@@ -17,7 +17,17 @@ from dwd.model.errors import BadRequest, Unreachable
 from dwd.model.ids import LogIndex, SessionId
 from dwd.model.region import RegionId
 from dwd.namespace import keys, region_rows
-from dwd.namespace.commands import CloseSession, Command, Replicate, Shippable, StoreData, TakeNumbers, Transfer
+from dwd.namespace.commands import (
+    CloseSession,
+    Command,
+    Link,
+    MakeNode,
+    Replicate,
+    Shippable,
+    StoreData,
+    TakeNumbers,
+    Transfer,
+)
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.realms import may_change
 from dwd.namespace.whiteouts import LeaveWhiteout
@@ -85,7 +95,7 @@ class Forwarding:
                         raise BadRequest(f"region {realm.home} answers {type(reply).__name__}")
                     if reply.outcome != Refused(errno.EROFS):
                         await self._until_here(realm.home, reply.upto)
-                        return self._as_here(reply.outcome)
+                        return self._as_here(operation, reply.outcome)
                 await trio.sleep(_AGAIN_S)  # it is not the home any more; we hear soon who is
         return Refused(errno.EROFS)
 
@@ -102,11 +112,13 @@ class Forwarding:
                 await came.wait()
         raise Unreachable(f"region {home} has made the change, and it has not come back in {_COMES_S_MAX:.0f} s")
 
-    def _as_here(self, outcome: Outcome) -> Outcome:
-        """With the inodes as our own state has them."""
+    def _as_here(self, operation: Shippable, outcome: Outcome) -> Outcome:
+        """With the inodes as our own state has them. Raises Unreachable: what was to have a name is not here."""
         if isinstance(outcome, Refused):
             return outcome
-        found = (self._metadata.state.find_inode(inode.number) for inode in outcome.inodes)
+        found = [self._metadata.state.find_inode(inode.number) for inode in outcome.inodes]
+        if isinstance(operation, MakeNode | Link) and None in found:  # else its directory would be taken for it
+            raise Unreachable("it was made, and is gone: somebody removed it, or another region has become its home")
         return Done(tuple(inode for inode in found if inode is not None), (), outcome.value)
 
 
