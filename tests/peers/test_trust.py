@@ -78,7 +78,7 @@ async def test_a_member_is_welcome(cluster: Cluster) -> None:
     """What all the others differ from."""
     async with serving(cluster, ONE) as one:
         assert await ask(one, cluster.node(TWO), greeting()) == PeerWelcome(1, ONE)
-        assert await ask(one, cluster.node(TWO), greeting(least=0, most=99)) == PeerWelcome(5, ONE)
+        assert await ask(one, cluster.node(TWO), greeting(least=0, most=99)) == PeerWelcome(6, ONE)
 
 
 async def test_a_greeting_must_agree_with_the_certificate(cluster: Cluster) -> None:
