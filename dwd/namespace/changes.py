@@ -55,7 +55,9 @@ def meant(state: State, operation: Shippable) -> tuple[InodeNumber, ...]:
         case _:
             return ()
     found = [state.find_entry(*place) for place in places]
-    return tuple(NOBODY if entry is None else entry.number for entry in found)
+    numbers = tuple(NOBODY if entry is None else entry.number for entry in found)
+    loser = state.find_inode(numbers[-1])  # of a name: it is said twice if it has others
+    return (*numbers, loser.number) if loser is not None and loser.links > 1 and not loser.is_directory else numbers
 
 
 def named(change: Change) -> set[InodeNumber]:

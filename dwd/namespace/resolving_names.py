@@ -150,7 +150,8 @@ class Naming(Effects):
         if inode.is_directory:
             return inode.size > 0 or self._unseen(inode.number, Touch.FILLED)
         news = Touch.CONTENT | Touch.UNNAMED  # another name that it had is gone: this was not meant to be the last
-        if inode.links > 1 or not self._unseen(inode.number, news):
+        had_others = self._change.meant.count(inode.number) > 1  # two of its names may have become one
+        if inode.links > 1 or not (had_others or self._unseen(inode.number, news)):
             return False
         if not self._keeps_losers(inode):
             merge_rows.count_lost(self._state)
@@ -159,7 +160,7 @@ class Naming(Effects):
 
     def _rename(self, op: Rename) -> None:
         state = self._state
-        number, victim = (merge_rows.directory_of(state, one) for one in self._change.meant)
+        number, victim = (merge_rows.directory_of(state, one) for one in self._change.meant[:2])
         moved, target = state.inode(number), self._living(op.new_parent)
         self._moved(moved)
         tree.check_no_cycle(state, moved, target)

@@ -57,6 +57,11 @@ def test_a_removal_that_came_to_nothing_where_it_was_seen() -> None:
     run_rough(random.Random(2968).randrange, 2 * STEPS)
 
 
+def test_two_names_that_become_one() -> None:
+    """One region links a file where another moves it, and removes that link again: it was not meant to be the last."""
+    run_rough(random.Random(5655).randrange, 2 * STEPS)
+
+
 def _histories(number: int, play: Callable[[Choose, int], object] = run) -> None:
     for seed in range(number):
         try:
