@@ -131,7 +131,10 @@ class Writing(Naming):
     def _discard(self, number: InodeNumber) -> None:
         """What a file was kept for is the file itself again; unless somebody has done something to it meanwhile."""
         state = self._state
-        if not number or len(touches(state, number)) != 1:
+        if not number:
+            return
+        self._touch(number, Touch.OTHER)  # also if it stays: what is behind this change must not decide that
+        if len(touches(state, number)) != 1:
             return
         inode = state.find_inode(number)
         place = None if inode is None else self._only_place(inode)
@@ -147,7 +150,6 @@ class Writing(Naming):
         state.delete(keys.inode(number))
         state.delete(keys.conflict(number))
         state.volume.inodes -= 1
-        self._touch(number, Touch.OTHER)
 
     def _take_back(self, number: InodeNumber, stamps: Iterable[Stamp]) -> None:
         """Undo what these wrote to one file, the last first; the changes themselves stay as they are."""

@@ -62,6 +62,11 @@ def test_two_names_that_become_one() -> None:
     run_rough(random.Random(5655).randrange, 2 * STEPS)
 
 
+def test_a_later_change_does_not_keep_what_stood_beside() -> None:
+    """Else it stays only in the region that had that change first."""
+    run_rough(random.Random(11303).randrange, 2 * STEPS)
+
+
 def _histories(number: int, play: Callable[[Choose, int], object] = run) -> None:
     for seed in range(number):
         try:
