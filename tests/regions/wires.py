@@ -90,6 +90,8 @@ class Wire:
                 caller.close()
                 continue
             called.settimeout(None)
+            for one in (caller, called):  # else a small message waits for the delayed ACK of the one before
+                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._pairs.append((caller, called))
             threading.Thread(target=self._pass_on, args=(caller, called), daemon=True).start()
 
