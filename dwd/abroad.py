@@ -10,6 +10,7 @@ from dwd.adapters.kept_files import KeptFiles
 from dwd.adapters.wall_clock import BootClock, SystemClock
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.gateways.region_serving import RegionServices
+from dwd.model.region import LagTarget
 from dwd.namespace.commands import Command
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.store import Store
@@ -24,6 +25,7 @@ from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.conflict_operations import ConflictOperations
 from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_comparing import Comparing
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_forwarding import ChangesOfOthers, Forwarding
 from dwd.services.regions.region_lag import RegionLag
@@ -56,11 +58,12 @@ class Abroad:
     conflicts: ConflictOperations
     pacing: Pacing
     fail_over: FailOver
+    comparing: Comparing
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """What runs where the group is led."""
-        return self.news.run, self.replicating.run, self.fail_over.run_leading
+        return self.news.run, self.replicating.run, self.fail_over.run_leading, self.comparing.run
 
     @property
     def on_applied(self) -> Sequence[Callable[[Command, Outcome], None]]:
@@ -97,6 +100,7 @@ class Abroad:
             hold=self.pacing.hold,
             word=self.fail_over.word,
             vote=self.fail_over.vote,
+            digests=self.comparing.answer,
         )
 
     def changed(self) -> None:
@@ -117,6 +121,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     snapshots: Snapshots,
     kept: KeptFiles,
     open_snapshot: Callable[[], AbstractContextManager[Store]],
+    target: LagTarget,
 ) -> Abroad:
     """Nothing runs yet."""
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.ask_to_enter)
@@ -125,20 +130,22 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     pacing = Pacing(metadata.state, SystemClock())
     replicating = Replicating(metadata, segments, space, peering.regions, strays.keep, pacing.rate)
     realms = RealmSettings(regions, peering.regions)
-    levels = Levels(metadata.state, BootClock())
+    levels = Levels(metadata.state, BootClock(), target)
+    mounts.is_lag_bounded = target.is_bound
     sessions = SessionsOfOthers(metadata, peering.regions)
 
     async def look() -> None:
         await realms.open_again()
         await sessions.end_removed()
 
+    news = RegionNews(regions, peering.regions, look, sessions.end_gone)
     return Abroad(
         regions,
-        RegionNews(regions, peering.regions, look, sessions.end_gone),
+        news,
         replicating,
         Feeding(metadata, segments, reader),
         Telling(consensus, open_snapshot),
-        RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names),
+        RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names, news.probes, target),
         realms,
         ChangesOfOthers(metadata, FileWriter(metadata, segments, space), sessions, levels),
         Forwarding(metadata, peering.regions),
@@ -146,4 +153,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         ConflictOperations(metadata, reader),
         pacing,
         FailOver(metadata, peering.regions, BootClock(), levels),
+        Comparing(metadata.state, snapshots, peering.regions, lambda: replicating.progress, replicating.sync),
     )

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.region import Stamp
+from dwd.model.region import ConflictKind, Stamp
 from dwd.model.segment import Placed
 from dwd.namespace import files, keys, merge_rows, records, tree
 from dwd.namespace.changes import NOBODY, is_kept, kept_number, maker
@@ -16,7 +16,7 @@ from dwd.namespace.commands import (
     SetAttributes,
     StoreData,
 )
-from dwd.namespace.merge_rows import ConflictKind, Touch, touches
+from dwd.namespace.merge_rows import Touch, touches
 from dwd.namespace.outcomes import Done
 from dwd.namespace.resolving_names import Naming
 
@@ -64,7 +64,8 @@ class Writing(Naming):
         if not inode.is_regular:
             return
         if not inode.links:
-            if not self._unseen(number, Touch.REMOVED):
+            had_name = any(self._change.meant[at : at + 1])  # a removal that it saw may have come to nothing there
+            if not (had_name or self._unseen(number, Touch.REMOVED)):
                 return
             self._attach(inode, *self._last_place(inode))
             self._conflict(ConflictKind.REMOVAL, number, self._change.stamp.region, NOBODY)
@@ -130,7 +131,10 @@ class Writing(Naming):
     def _discard(self, number: InodeNumber) -> None:
         """What a file was kept for is the file itself again; unless somebody has done something to it meanwhile."""
         state = self._state
-        if not number or len(touches(state, number)) != 1:
+        if not number:
+            return
+        self._touch(number, Touch.OTHER)  # also if it stays: what is behind this change must not decide that
+        if len(touches(state, number)) != 1:
             return
         inode = state.find_inode(number)
         place = None if inode is None else self._only_place(inode)
@@ -146,7 +150,6 @@ class Writing(Naming):
         state.delete(keys.inode(number))
         state.delete(keys.conflict(number))
         state.volume.inodes -= 1
-        self._touch(number, Touch.OTHER)
 
     def _take_back(self, number: InodeNumber, stamps: Iterable[Stamp]) -> None:
         """Undo what these wrote to one file, the last first; the changes themselves stay as they are."""

@@ -17,7 +17,7 @@ from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RealmId, RegionId
-from dwd.namespace import keys, records, region_rows
+from dwd.namespace import keys, merging, records, region_rows
 from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
@@ -38,17 +38,33 @@ class Fetch:
     pieces: tuple[Piece, ...]
 
 
-Step: TypeAlias = Wanted | Fetch | Transfer  # ask and send back the Portion; fetch and send the StoreData; log
+@attrs.frozen
+class Merge:
+    """Replicate that region's changes of active-active realms, and no others, until the cursor is here.
+
+    Its rows cannot stand for them: every region changes those realms, and must remember what may be taken back.
+    """
+
+    upto: LogIndex
+
+
+Step: TypeAlias = (
+    Wanted | Fetch | Merge | Transfer
+)  # the Portion of the first is sent back, the StoreData of the second
 Answer: TypeAlias = Portion | StoreData | None
 
 
-def catch_up(state: State, region: RegionId, begun: Begun) -> Generator[Step, Answer, None]:
-    """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened."""
-    return _CatchUp(state, region, begun).steps()
+def catch_up(state: State, region: RegionId, begun: Begun, *, anew: bool = False) -> Generator[Step, Answer, None]:
+    """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened.
+
+    `anew`: what we had is not to be trusted.
+    """
+    return _CatchUp(state, region, begun, anew=anew).steps()
 
 
 class _CatchUp:
-    def __init__(self, state: State, region: RegionId, begun: Begun) -> None:
+    def __init__(self, state: State, region: RegionId, begun: Begun, *, anew: bool) -> None:
+        self._anew = anew
         self._state = state
         self._region = region
         self._upto = begun.upto
@@ -57,7 +73,9 @@ class _CatchUp:
         self._gone: list[InodeNumber] = []
 
     def steps(self) -> Generator[Step, Answer, None]:
-        yield Transfer(self._region, self._upto, realms=self._told)
+        yield Transfer(self._region, self._upto, realms=self._told, seen=self._seen)
+        if merging.has_merging(self._state) and self._region not in merging.copied_from(self._state):
+            yield Merge(self._upto)
         place: Place = (ROOT, 0)
         while place[0] < EVERY_INODE:
             place = yield from self._copy_some(place)
@@ -94,14 +112,15 @@ class _CatchUp:
     def _wanted(self, place: Place, until: InodeNumber, copied: LogIndex, doubtful: tuple[InodeNumber, ...]) -> Wanted:
         known, realms = region_rows.realms(self._state).values(), self._realms()
         roots = tuple(realm.root for realm in known if realm.root and realm.above in realms and realm.id not in realms)
-        me, basis = self._state.volume.region, self._record.basis
+        me, basis = self._state.volume.region, () if self._anew else self._record.basis
         return Wanted(me, tuple(realms), roots, False, place, until, basis, copied, doubtful)  # noqa: FBT003
 
     def _realms(self) -> set[RealmId]:
         """Those that it is the home of, by its own word and as far as we know; and what was dissolved in them."""
         known = region_rows.realms(self._state)
         told = {op.id for op in self._told if op.home == self._region}
-        ours = {realm.id for realm in known.values() if realm.home == self._region} & told
+        its = (realm for realm in known.values() if realm.home == self._region)
+        ours = {realm.id for realm in its if region_rows.is_copied(self._state, realm)} & told
         return {realm.id for realm in known.values() if whole(self._state, realm) in ours}
 
     @property
@@ -147,8 +166,9 @@ class _CatchUp:
         rows = tuple(copy.inode for copy in files if not copy.begin)
         xattrs = tuple(change for copy in files if not copy.begin for change in _xattrs(state, copy))
         holes = tuple(hole for copy in files if state.find_inode(copy.inode.number) for hole in _holes(copy))
+        contests = tuple(copy.contest for copy in files if copy.contest is not None)
         if rows or holes:
-            yield Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes)
+            yield Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
         for pieces in _grouped(piece for copy in files for piece in _pieces(copy)):
             data = yield Fetch(pieces)
             if not isinstance(data, StoreData):

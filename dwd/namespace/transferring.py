@@ -2,7 +2,8 @@
 
 Rules: rows are put, not changed: applied twice they are the same. What is ours of an inode stays ours: its protection,
 its read level, where its bytes are. Between the first and the last of one sync the realms of that region are a mixture
-here: nothing of its outbox is applied, and nobody takes one of them over.
+here: nothing of its outbox is applied to them, and nobody takes one of them over. Active-active realms go on by their
+changes meanwhile, unless these cannot bring them (region_rows.is_copied).
 """
 
 import errno
@@ -36,8 +37,12 @@ def transfer(state: State, op: Transfer) -> Done:
     if not origin.torn:
         taking_over.tear(state, op.region, taking_over.seen(state))
     taking_over.hear_at_last(state, op.region, op.upto, op.realms)
+    if not op.through and _has_of_the_removed(state, op):
+        taking_over.copy_all(state, op.region)
     for row in op.inodes:
         _put_inode(state, row)
+    for contest in op.contests:
+        merge_rows.put_contest(state, contest)
     for number, name, value in op.xattrs:
         _put_xattr(state, number, name, value)
     for parent, name, number in op.entries:
@@ -46,6 +51,13 @@ def transfer(state: State, op: Transfer) -> Done:
     orphans = tuple(number for number in op.removed if _remove(state, number))
     _note(state, op)
     return Done(orphans=orphans)
+
+
+def _has_of_the_removed(state: State, op: Transfer) -> bool:
+    """Whether that region has changes of active-active realms that can never come here: who made them is gone."""
+    its = dict(op.seen)
+    gone = (one for one in region_rows.regions(state) if not one.is_present)
+    return merging.has_merging(state) and any(its.get(one.id, 0) > one.applied for one in gone)
 
 
 def _check(state: State, op: Transfer) -> None:
@@ -60,6 +72,8 @@ def _check(state: State, op: Transfer) -> None:
         if row.size > FILE_BYTES_MAX or (known is not None and known.kind != row.kind):
             raise NamespaceRefusal(errno.EINVAL)
     coming = {row.number for row in op.inodes}
+    if any(contest.number not in coming for contest in op.contests):
+        raise NamespaceRefusal(errno.EINVAL)
     for parent, _, number in op.entries:
         for needed in (parent, number) if number else ():
             if needed not in coming and state.find_inode(needed) is None:
@@ -98,7 +112,7 @@ def _put_entry(state: State, parent: InodeNumber, name: bytes, number: InodeNumb
         return
     inode, directory = state.inode(number), state.inode(parent)
     state.put_entry(parent, name, inode)
-    if merging.merges(state, inode.realm):
+    if merging.merges(state, inode.realm) and state.store.get(keys.name(number, parent, name)) is None:
         merge_rows.put_name(state, number, parent, name, b"")
     carries = inode.is_directory or inode.is_regular
     protection = directory.protection if carries and inode.protection is None else inode.protection
@@ -142,13 +156,13 @@ def _note(state: State, op: Transfer) -> None:
             copied = _joined(origin, op.through, op.upto)
             region_rows.put_region(state, replace(origin, changed=state.index, copied=copied))
         return
-    marks = ((op.upto, state.index),)
+    marks, begins_anew = ((op.upto, state.index),), op.region in merging.copied_from(state)
     done = replace(origin, changed=state.index, applied=op.upto, torn=False, basis=(), copied=(), marks=marks)
     region_rows.put_region(state, done)
     known = list(region_rows.realms(state).values())
     told = {realm.id for realm in op.realms if realm.home == op.region}
     ours = {realm.id for realm in known if realm.home == op.region} & told
-    if any(realm.merges for realm in known if realm.id in ours):
+    if begins_anew and any(realm.merges for realm in known if realm.id in ours):
         merging.begin_anew(state, op.region, op.seen)
     for realm in known:
         if taking_over.whole(state, realm) in ours:

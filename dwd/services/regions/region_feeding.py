@@ -14,7 +14,7 @@ import trio
 import xxhash
 
 from dwd.codec.memory import Buffer
-from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo, SegmentLost
+from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo, SegmentLost, Unreachable
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
@@ -22,6 +22,7 @@ from dwd.namespace import outbox, region_rows, witnessing
 from dwd.namespace.commands import Command, FileData, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.outcomes import Outcome
+from dwd.namespace.realms import is_changed_here
 from dwd.namespace.region_commands import Acked
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader
@@ -40,6 +41,7 @@ from dwd.wire.region_messages import (
 )
 
 COUNTED_MAX: Final = 2048  # rows that are looked at to say how much is lacking; more are estimated
+_FRESH_S_MAX: Final = 4.0  # fail: while who asks still waits, so that it tries another node
 
 
 @attrs.frozen
@@ -93,7 +95,7 @@ class Feeding:
         """What follows; if that is nothing, wait for it. Raises Unreachable: this node does not know what is new."""
         if not 0 <= request.wait <= FEED_WAIT_S_MAX:
             raise BadRequest(f"a region waits for {FEED_WAIT_S_MAX:.0f} s at most, not {request.wait}")
-        await self._metadata.refresh()
+        await self._refresh()
         state = self._metadata.state
         if request.origin:
             return self._witnessed(request)
@@ -111,6 +113,12 @@ class Feeding:
         everywhere = outbox.common(state)
         return Feed(entries, upto, rest.commands, rest.bytes, awaited=self._are_awaited(), everywhere=everywhere)
 
+    async def _refresh(self) -> None:
+        with trio.move_on_after(_FRESH_S_MAX):
+            await self._metadata.refresh()
+            return
+        raise Unreachable("the node that was asked hears nothing of its leader")
+
     def _witnessed(self, request: AskFeed) -> Feed:
         """What this region, a witness, keeps of another one; nothing, if it keeps nothing or begins later."""
         origin = region_rows.find_region(self._metadata.state, request.origin)
@@ -122,7 +130,7 @@ class Feeding:
     def _are_awaited(self) -> bool:
         """Whether a change of ours may be one that is answered when others have it."""
         state = self._metadata.state
-        mine = (one for one in region_rows.realms(state).values() if one.home == state.volume.region)
+        mine = (one for one in region_rows.realms(state).values() if is_changed_here(state, one))
         return any(one.level >= GeoLevel.QUORUM for one in mine)
 
     def _has_more(self, after: LogIndex) -> bool:
@@ -170,10 +178,11 @@ class Feeding:
         return await self._as_they_are(operation.files, segment.length)
 
     async def files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
-        """Ranges of files as they are now. Raises BadRequest, SegmentLost."""
+        """Ranges of files as they are now. Raises BadRequest, SegmentLost, Unreachable."""
         ends = [at + count for file in request.files for _, count, at in file.ranges if min(at, count) >= 0]
         if not 0 <= max(ends, default=0) <= request.length <= SEGMENT_BYTES_MAX:
             raise BadRequest(f"{request.length} bytes do not hold what is asked for")
+        await self._metadata.refresh()  # the sync may have begun at another node, which was further
         payload = await self._as_they_are(request.files, request.length)
         return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
 

@@ -8,6 +8,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.geo.lagging import Staleness
 from dwd.model.errors import DwError, NothingToDo
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import merging, region_rows
@@ -28,7 +29,6 @@ class _Followed:
     progress: Progress
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     turn: trio.CancelScope = attrs.field(factory=trio.CancelScope)  # of what is being done now
-    whole: bool = False  # somebody asks for a whole sync
 
 
 class Replicating:
@@ -66,11 +66,11 @@ class Replicating:
         return {region: one.progress for region, one in self._followed.items()}
 
     def sync(self, region: RegionId) -> None:
-        """Have a whole sync of a region, whether or not it is needed. Raises NothingToDo: it is paused."""
+        """Have a whole sync of a region; of everything, if it was found to differ. Raises NothingToDo: it is paused."""
         followed = self._followed.get(region)
         if followed is None:
             raise NothingToDo("that region is not followed now: `dwd region resume` lets it go on")
-        followed.whole = True
+        followed.progress.whole, followed.progress.anew = True, bool(followed.progress.differing)
         followed.turn.cancel()
 
     async def run(self) -> None:
@@ -82,7 +82,7 @@ class Replicating:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
                     for region in wanted - self._followed.keys():
-                        self._followed[region] = one = _Followed(Progress(trio.current_time()))
+                        self._followed[region] = one = _Followed(Progress(Staleness(trio.current_time())))
                         nursery.start_soon(self._follow, region, one)
                     for region in self._followed.keys() - wanted:
                         self._followed.pop(region).scope.cancel()
@@ -109,8 +109,7 @@ class Replicating:
                 followed.turn = trio.CancelScope()
                 with followed.turn:
                     record = region_rows.find_region(self._metadata.state, region)
-                    if followed.whole or (record is not None and record.torn):
-                        followed.whole = False
+                    if followed.progress.whole or (record is not None and record.torn):
                         await RegionSyncer(way, self._keep).run()
                     else:
                         await RegionPuller(way).run()

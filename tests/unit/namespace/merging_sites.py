@@ -1,7 +1,8 @@
 """Regions in memory that may all change one tree: what one did reaches another when a test says so."""
 
+import errno
 import stat
-from itertools import accumulate, count
+from itertools import accumulate, count, permutations
 
 from msgspec.structs import replace
 
@@ -33,12 +34,12 @@ from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.survey import survey
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Fetch, catch_up
+from dwd.namespace.sync_receiving import Answer, Fetch, Merge, catch_up
 from tests.unit.namespace.compaction import plan_compaction
 
 SEED = 7
 GROUP = bytes(range(16))
-NAMES = {1: "eu", 2: "us", 3: "asia"}
+NAMES = {1: "eu", 2: "us", 3: "asia", 4: "asia-again"}
 FILE, DIRECTORY, LINK = stat.S_IFREG | 0o644, stat.S_IFDIR | 0o755, stat.S_IFLNK | 0o777
 _NONE = Protection(1, 0)
 _segments = count(1)
@@ -103,22 +104,29 @@ class Site:
         assert record is not None
         return record.applied
 
+    def is_torn(self, other: "Site") -> bool:
+        """Whether a whole sync of another has to come, or to end."""
+        record = region_rows.find_region(self.state, other.number)
+        return record is not None and record.torn
+
+    def replicate(self, operation: Replicate, now: int) -> None:
+        """It may be refused only for a stamp that is far ahead of our clock."""
+        outcome = self.outcome(operation, now)
+        is_ahead = any(merging.is_ahead(entry, self.clock) for entry in operation.entries)
+        assert isinstance(outcome, Done) or (is_ahead and outcome.number == errno.ETIME), (operation, outcome)
+
     def fetch(self, other: "Site", now: int, limit: int = 1000) -> int:
         """Have some of what another region did, with its bytes in segments of our own; says how much came."""
         after = self.cursor(other)
-        entries = tuple(
-            _ours(Shipped(index, row.time, row.operation, row.seen, row.meant))
-            for index, row in outbox.shipped(other.state, after, limit, 1 << 30)
-        )
+        entries = _shipped(other, after, limit)
         if not entries:
             return 0
-        self.do(Replicate(other.number, after, entries, entries[-1].index), now)
+        self.replicate(Replicate(other.number, after, entries, entries[-1].index), now)
         return sum(entry.index <= self.cursor(other) for entry in entries)
 
     def repeat(self, other: "Site", now: int) -> None:
         """Have something again that has come before: it is void."""
-        rows = outbox.shipped(other.state, LogIndex(0), 3, 1 << 30)
-        entries = tuple(_ours(Shipped(index, row.time, row.operation, row.seen, row.meant)) for index, row in rows)
+        entries = _shipped(other, LogIndex(0), 3)
         if entries and entries[-1].index <= self.cursor(other):
             before = self.tree()
             self.do(Replicate(other.number, other.begun, entries, entries[-1].index), now)
@@ -197,6 +205,11 @@ class Site:
         return sum(1 for _ in self.state.store.range(*keys.table(b"L")))
 
 
+def _shipped(origin: Site, after: LogIndex, limit: int) -> tuple[Shipped, ...]:
+    rows = outbox.shipped(origin.state, after, limit, 1 << 30)
+    return tuple(_ours(Shipped(index, row.time, row.operation, row.seen, row.meant)) for index, row in rows)
+
+
 def _ours(entry: Shipped) -> Shipped:
     """With its bytes in a segment of the region that fetches them."""
     operation = entry.operation
@@ -241,14 +254,23 @@ def sync(site: Site, origin: Site, now: int) -> None:
                 ends = list(accumulate(map(len, raw), initial=0))
                 files = [FileData(n, ((o, length, at),)) for (n, o, length), at in zip(pieces, ends, strict=False)]
                 answer = StoreData(stored(b"".join(raw)), tuple(files))
+            case Merge(upto=upto):
+                after = site.cursor(origin)
+                entries = tuple(entry for entry in _shipped(origin, after, 0) if entry.meant is not None)
+                site.replicate(Replicate(origin.number, after, entries, upto), now)
+                if site.cursor(origin) != upto:
+                    return  # something has to come first: it is broken off
             case _:
                 site.do(step, now)
 
 
 def exchange(all_sites: list[Site], now: int) -> None:
     """Everybody has what everybody did."""
-    while sum(site.fetch(other, now) for site in all_sites for other in all_sites if other is not site):
-        pass
+    pairs, before = list(permutations(all_sites, 2)), None
+    while (cursors := [site.cursor(other) for site, other in pairs]) != before:
+        before = cursors
+        for site, other in pairs:
+            site.fetch(other, now)
 
 
 def quieten(all_sites: list[Site], now: int) -> None:

@@ -14,7 +14,7 @@ from dwd.namespace.region_commands import Acked, EnterRegions, FoundRegions, Put
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Fetch, Piece, catch_up
+from dwd.namespace.sync_receiving import Fetch, Merge, Piece, catch_up
 from tests.unit.namespace.volume import Volume
 
 GROUP = b"g" * 16
@@ -146,14 +146,16 @@ def fetched(origin: Site, site: Site, pieces: tuple[Piece, ...]) -> StoreData:
     return StoreData(site.segment(content), tuple(files))
 
 
-def sync(origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None) -> bool:
+def sync(
+    origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None, *, anew: bool = False
+) -> bool:
     """A whole sync; after so many steps it is broken off. Says whether it came to its end; `told`: all steps."""
     snapshot = State(MemoryStore())
     for key, value in origin.rows().items():
         snapshot.store.put(key, value)
     snapshot.reload()
     answer: object = None
-    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot))
+    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot), anew=anew)
     for _ in range(steps):
         try:
             step = going.send(answer)  # type: ignore[arg-type]
@@ -166,6 +168,8 @@ def sync(origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | No
                 answer = sync_sending.answer(snapshot, step)
             case Fetch(pieces):
                 answer = fetched(origin, site, pieces)
+            case Merge():
+                raise AssertionError("active-active realms are synced by merging_sites.py")
             case Transfer():
                 answer = None
                 site.do(step)
