@@ -148,6 +148,9 @@ def test_a_stop_under_load_loses_no_answer(daemon: Daemon) -> None:
     """SIGTERM: the daemon ends within five seconds, with exit code 0, and what it answered is there."""
     client = daemon.client()
     load = Load(client, 1)
+    while load.answered <= 100:  # however slow the machine is
+        assert daemon.running.poll() is None, daemon.log()
+        load.run(0.1)
     timer = threading.Timer(1.0, daemon.running.terminate)
     timer.start()
     load.run(20)
@@ -156,7 +159,6 @@ def test_a_stop_under_load_loses_no_answer(daemon: Daemon) -> None:
     assert daemon.running.wait(10) == 0, daemon.log()
     assert time.monotonic() - begun < 5
     assert load.waiting
-    assert load.answered > 100
     daemon.start()
     load.check(daemon.client(client.session, client.next_request))
     daemon.assert_sound()
