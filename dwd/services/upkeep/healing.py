@@ -239,6 +239,7 @@ class Healer:
         """Write anew what is at a fallback and need not be any more."""
         at_fallback = (Damaged(diagnosis.segment, frozenset()) for diagnosis in diagnoses)
         plan = plan_repairs(at_fallback, candidates(self._bricks, within_reserve=False), len(diagnoses))
+        self._tally.too_few_bricks += len(diagnoses) - len(plan.reencodings)
         await for_each(plan.reencodings, 1, self._reencode)
 
     async def _reencode(self, reencoding: Reencoding) -> None:

@@ -59,6 +59,7 @@ class Tally:
     by_urgency: Counter[int] = attrs.Factory(Counter)
     lost: int = 0
     at_fallback: int = 0
+    too_few_bricks: int = 0  # of those, for which nothing stronger fits: the others were changed or removed meanwhile
     leaving: int = 0
     away: int = 0
     no_brick: int = 0
@@ -101,7 +102,7 @@ class Tally:
     @property
     def is_unfinished(self) -> bool:
         """Whether another attempt is to follow soon."""
-        return bool(self.no_brick or self.failed or self.degraded)
+        return bool(self.no_brick or self.failed or self.degraded or self.at_fallback > self.too_few_bricks)
 
     def bytes_per_s(self, now: float) -> float:
         """Written by this round."""

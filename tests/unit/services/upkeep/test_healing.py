@@ -367,6 +367,25 @@ async def test_what_was_written_at_a_fallback_is_written_anew(tmp_path: Path) ->
     assert plant.healer.status().fallback == 0
 
 
+async def test_a_fallback_that_changed_under_the_healer_is_tried_again_soon(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not after ten minutes, with the advice to add bricks meanwhile; where these do lack there is no hurry."""
+    plant = Plant(tmp_path, bricks=4)
+    await plant.fill(1)
+    await plant.healer.heal()
+    assert not plant.healer._tally.is_unfinished
+    plant.add_brick(5)
+    plant.add_brick(6)
+
+    async def overtaken(_: object) -> int:
+        return 0
+
+    monkeypatch.setattr(plant.repacker, "perform", overtaken)
+    await plant.healer.heal()
+    assert plant.healer._tally.is_unfinished
+
+
 async def test_a_brick_that_vanishes_meanwhile_ends_the_round(tmp_path: Path) -> None:
     """The order may be another now: the next round begins with what is worst then, and all is healed."""
     plant = Plant(tmp_path, bricks=9)
