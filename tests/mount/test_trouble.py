@@ -218,6 +218,7 @@ def test_a_lazy_umount_waits_for_nobody(how: tuple[str, ...], impatient: Volume)
     """With a daemon that answers nothing and a call in the air; what was written arrives when the daemon is back."""
     if how[0] == "umount" and os.getuid() != 0:
         pytest.skip("only root unmounts by umount(8)")
+    impatient.announce(r"fuse_release\(\): fuse_reply_\* failed")  # the last close ends the connection it is told by
     prepare(impatient.path / "folder")
     (impatient.path / "kept").write_bytes(b"written before the trouble")
     path, mount = impatient.path, impatient.mounts[0]
