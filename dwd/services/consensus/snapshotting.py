@@ -164,13 +164,16 @@ class Snapshotting:
     async def _take_one(self, shelf: SnapshotShelf) -> None:
         self._bytes = 0
         await self._shell.durability.flush()
-        await self._steps.compare(self._shell.store.durable_index)  # a state that is wrong is not handed on
+        compared = self._shell.store.durable_index
+        await self._steps.compare(compared)  # a state that is wrong is not handed on
         async with self._shelving:
             try:
                 draft = await trio.to_thread.run_sync(shelf.draft, abandon_on_cancel=True)
             except trio.Cancelled:  # this node stops: it does not wait for a copy that takes its time
                 shelf.stop()
                 raise
+        if draft.applied > compared:  # another flush came between
+            await self._steps.compare(draft.applied)
         log = self._node.log
         term = log.term(draft.applied)
         if term is None or draft.applied <= self.newest:  # another's snapshot took the place of the state meanwhile
