@@ -30,6 +30,7 @@ _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
         (r"ISO9660|squashfs|NFS|userns|io_uring|CONFIG_|modules\.builtin|not found in|Couldn't find|requires? kernel",
          "not of this kernel, or not installed here"),
         (r"other file systems than ours|table of interpreters", "not about the file system that is mounted"),
+        (r"of the whole machine", "left out by us: it switches processors off, on a machine that is not ours alone"),
         (r"huge file size", "ours: a file ends before 8 EiB (FILE_BYTES_MAX)"),
         (r"delayed allocation|creation time", "the mount tells no birth time, and room is taken when bytes are stored"),
         (r"cgroup2|module not found|setdeleg|IO_URING", "not of this kernel, or not installed here"),

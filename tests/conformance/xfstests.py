@@ -41,9 +41,11 @@ export FSTYP=fuse
 export FUSE_SUBTYP=.dwfs
 export MOUNT_OPTIONS=-oallow_other,dev,suid
 export TEST_FS_MOUNT_OPTS=-oallow_other,dev,suid
+export SOAK_DURATION={seconds:.0f}
 """
 _RAISING_LIMITS: Final = ("generic/394", "generic/564")
-_DEFAULT: Final = ("-g", "generic/quick", "-x", "dangerous,soak")
+_UPSETTING: Final = {"generic/650": "takes processors of the whole machine offline"}
+_DEFAULT: Final = ("generic/???",)
 _TEST_S_MAX: Final = 1800.0  # the longest quick test needs ten minutes where others use the machine, too
 _OF_CHECK: Final = "check"  # it hangs between two tests
 _NAME: Final = re.compile(r"generic/\d+")
@@ -51,17 +53,17 @@ _VERDICT: Final = re.compile(r"^(generic/\d+)\s+(?:\S+ \.\.\. +)?(.*)$")
 
 
 def run_xfstests(task: Task) -> Result:
-    """The quick tests of the group `generic`, or those that are named (generic/013), but for those with an outcome."""
+    """All tests of the group `generic`, or those that are named (generic/013), but for those with an outcome."""
     assert MOUNT_HELPER.resolve().is_relative_to(ROOT), f"{MOUNT_HELPER} is of another checkout: run scripts/setup here"
     tree = task.scratch / "xfstests"
     ours = shutil.ignore_patterns(".git", "results", "local.config")
     shutil.copytree(task.folder, tree, copy_function=lambda there, here: Path(here).symlink_to(there), ignore=ours)
     _edit(tree / "common/rc")
-    (tree / "local.config").write_text(_CONFIG.format(scratch=task.scratch), encoding="utf-8")
+    (tree / "local.config").write_text(_CONFIG.format(scratch=task.scratch, seconds=task.seconds), encoding="utf-8")
     for name in ("test", "scratch"):
         (task.scratch / name).mkdir()
     outcomes = task.outcomes
-    for test, why in _unfit().items():
+    for test, why in (_unfit() | _UPSETTING).items():
         if test not in outcomes.by_test:
             outcomes.add(test, f"[not run] {why}")
     try:
