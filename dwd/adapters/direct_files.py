@@ -2,17 +2,18 @@
 
 Through the cache such bytes cost the kernel several times the work, and take the memory of what is read. The price is
 that they are read from the disk when they are read. Rules: a disk takes only whole blocks from memory that begins at
-one, so what is to be written is gathered first, in memory that is used again. Any thread may call. These raise OSError.
+one, so what does not lie so is gathered first, in memory that is used again. Any thread may call. These raise OSError.
 """
 
 import ctypes
 import errno
 import os
 from collections.abc import Sequence
+from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
-from dwd.codec.memory import STAGED
+from dwd.codec.memory import STAGED, Scratches
 
 DIRECT_BYTES_MIN: Final = 256 * 1024  # of a file: less is written in no time, and often read soon
 BLOCK_BYTES: Final = 4096  # no disk has larger ones
@@ -34,10 +35,18 @@ class Staging:
 
     def __init__(self) -> None:
         self._scratches = STAGED
+        self._heads = Scratches()
 
     def write(self, fd: int, parts: Sequence[bytes | memoryview]) -> None:
         """Write all of an empty file that was opened with O_DIRECT."""
+        *head, body = map(memoryview, parts)
         length = sum(map(len, parts))
+        if length - len(body) == BLOCK_BYTES and _lies_in_blocks(body):
+            page = self._heads.take(BLOCK_BYTES)
+            _gather(page, head)
+            _write_blocks(fd, page, body)
+            self._heads.give_back(page)
+            return
         end = length + -length % BLOCK_BYTES
         scratch = self._scratches.take(end)
         _gather(scratch[:end], parts)
@@ -60,10 +69,16 @@ def _gather(view: memoryview, parts: Sequence[bytes | memoryview]) -> None:
     view[at:] = bytes(len(view) - at)
 
 
-def _write_blocks(fd: int, view: memoryview) -> None:
+def _lies_in_blocks(view: memoryview) -> bool:
+    return len(view) > 0 and len(view) % BLOCK_BYTES == 0 and not view.readonly and is_aligned(view)
+
+
+def _write_blocks(fd: int, *views: memoryview) -> None:
+    *starts, end = accumulate(map(len, views), initial=0)
     done = 0
-    while done < len(view):
-        count = os.pwrite(fd, view[done:], done)
+    while done < end:
+        rests = [view[max(0, done - start) :] for view, start in zip(views, starts, strict=True)]
+        count = os.pwritev(fd, [rest for rest in rests if rest], done)
         done += count - count % BLOCK_BYTES
         if count < BLOCK_BYTES:
             raise OSError(f"a disk took {count} bytes of a block")

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 import xxhash
 
+from dwd.codec.memory import RECEIVED, Writable
 from dwd.model.errors import BadRequest
 from dwd.model.limits import FRAME_BODY_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.units import KIB
@@ -33,7 +34,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):  # one for each request, and
 
     correlation: int
     body: bytes
-    payload: bytearray
+    payload: Writable
     payload_length: int
 
 
@@ -62,8 +63,8 @@ def decode_header(raw: bytes | bytearray | memoryview, body_max: int, payload_ma
 class FrameReader:
     """Cut a stream into frames, in bounded memory: one buffer, and one frame in the making.
 
-    Large payloads are received straight into a buffer of their own, which has `slack` zero bytes of
-    room at its end: the erasure code pads a segment there instead of copying it.
+    Large payloads are received straight into a buffer of their own, which has `slack` bytes of room at its end, of
+    any content: the erasure code pads a segment there instead of copying it.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class FrameReader:
         self._end = 0
         self._header: tuple[int, int, int] | None = None
         self._body: bytearray | None = None  # being filled, with the payload, when a frame exceeds the buffer
-        self._payload = bytearray()
+        self._payload: Writable = bytearray()
         self._filled = 0  # of body and payload together
 
     def space(self) -> memoryview:
@@ -141,7 +142,7 @@ class FrameReader:
 
     def _begin_large(self, have: int, body_length: int, payload_length: int) -> None:
         self._body = bytearray(body_length)
-        self._payload = bytearray(payload_length + self._slack)
+        self._payload = RECEIVED.allocate(payload_length + self._slack)
         in_body = min(have, body_length)
         self._body[:in_body] = self._buffer[self._start : self._start + in_body]
         rest = have - in_body

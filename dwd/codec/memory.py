@@ -12,12 +12,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, TypeAlias
 
+from dwd.model.limits import FLIGHTS_MAX
 from dwd.model.units import MIB
 
 Buffer: TypeAlias = bytes | bytearray | memoryview  # bytes that are not copied for being handed on; nobody changes them
+Writable: TypeAlias = bytearray | memoryview
 
 _KEPT_MAX: Final = 2  # of one pool: what a burst once needed is not kept for ever
-_STAGED_MAX: Final = 24  # the shards of four segments of 4+2, which one mount has in the air
+_STAGED_MAX: Final = 24  # as many shards are written at a time
 _POOL_BYTES: Final = 48 * MIB  # a piece is not kept if as many of its length as are kept would be so much
 _HUGE_BYTES: Final = 2 * MIB  # of a huge page
 
@@ -49,7 +51,8 @@ def give_back_freed_memory() -> None:
     A burst leaves 10 to 60 MiB in each process, mostly between pieces that live, where no bound of the allocator's is
     looked at.
     """
-    STAGED.clear()
+    for pool in (STAGED, RECEIVED, PARITY):
+        pool.clear()
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)
@@ -99,12 +102,18 @@ class Scratches:
         weakref.finalize(owner, self.give_back, scratch)
         return memoryview(owner).cast("B")[:length]
 
+    def allocate(self, length: int) -> Writable:
+        """So many bytes, of any content: lent, unless they are too few to keep a piece of the pool for."""
+        return self.lend(length) if length >= _HUGE_BYTES else bytearray(length)
+
     def clear(self) -> None:
         """Keep none of those that are kept now."""
         self._free.clear()
 
 
 STAGED: Final = Scratches(_STAGED_MAX)  # what all bricks of a process write from and read into
+RECEIVED: Final = Scratches(FLIGHTS_MAX)  # segments as they come from a mount: the disks take them from there
+PARITY: Final = Scratches(FLIGHTS_MAX)
 
 
 def _new(length: int) -> memoryview:

@@ -8,7 +8,7 @@ import functools
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dwd.codec.memory import Buffer
+from dwd.codec.memory import PARITY, Buffer
 from dwd.ec import isal
 from dwd.ec.isal import Tables
 from dwd.model.checks import invariant
@@ -37,7 +37,7 @@ class Codec:
         shards = [view[i * shard_length : (i + 1) * shard_length] for i in range(k)]
         if k == 1 or m == 0:
             return shards * m if k == 1 else []
-        parity = memoryview(bytearray(m * shard_length))
+        parity = memoryview(PARITY.allocate(m * shard_length))
         targets = [parity[i * shard_length : (i + 1) * shard_length] for i in range(m)]
         isal.encode_data(_encoder(self.protection), shards, targets, shard_length)
         return targets

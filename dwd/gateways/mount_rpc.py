@@ -22,7 +22,7 @@ from dwd.gateways.places import Place, Places
 from dwd.gateways.request_traces import RequestTraces
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Overloaded, Unreachable
-from dwd.model.limits import CONNECTIONS_MAX, DIRECTORY_PAGE_ENTRIES_MAX, FRAME_PAYLOAD_BYTES_MAX
+from dwd.model.limits import CONNECTIONS_MAX, DIRECTORY_PAGE_ENTRIES_MAX, FLIGHTS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.units import MIB
 from dwd.namespace import queries
 from dwd.namespace.commands import FileData, Link, MakeNode, SetXattr, StoreData
@@ -36,7 +36,7 @@ from dwd.wire.checks import check_request
 _HELLO_S_MAX: Final = 10.0  # a connection that says nothing must not keep a place of CONNECTIONS_MAX
 # What one connection may have in hand; at each of these, reading stops until there is less.
 _SLOW_MAX: Final = 32  # requests that wait for disks, or until the state is known to be fresh
-_HELD_BYTES_MAX: Final = 48 * MIB  # that they bring or will bring: more than the four segments of one mount
+_HELD_BYTES_MAX: Final = (FLIGHTS_MAX + 2) * FRAME_PAYLOAD_BYTES_MAX  # that they bring or will bring
 _OUTBOX_BYTES_MAX: Final = 4 * MIB  # replies that are not sent yet
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
 _NOT_AT_HOME: Final = Refused(errno.EROFS)

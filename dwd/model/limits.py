@@ -23,6 +23,7 @@ SHARDS_MAX: Final = 32  # refuse; k+m of the widest protection
 BLOCK_BYTES: Final = 16 * KIB  # of a shard: the unit of checksum, and the least that a read touches
 BLOCKS_MAX: Final = 256  # of a shard: a longer one has larger blocks
 
+FLIGHTS_MAX: Final = 8  # wait; segments that one mount has in the air: half at the disks, half ready for them (ADR 7)
 INLINE_BYTES_MAX: Final = 64 * KIB  # of one write: more goes to a segment (D2)
 INLINE_VOLUME_BYTES_HIGH: Final = 16 * MIB  # above this the mover packs inline data into segments
 

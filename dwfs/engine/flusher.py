@@ -30,7 +30,7 @@ from dwd.model.checks import invariant
 from dwd.model.errors import BrickFault, DwError, NoSpace, Overloaded
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
-from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX
+from dwd.model.limits import FLIGHTS_MAX, INLINE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import MIB
 from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
 from dwfs.answers import DaemonFault, expect
@@ -48,7 +48,6 @@ from dwfs.tracing import TRACER
 FLUSH_AGE_S: Final = 1.0  # what was written longer ago is on its way
 _TICK_S: Final = 0.5  # between two looks
 _TIMES_AGE_S: Final = 10.0  # late access times alone may wait longer
-FLIGHTS_MAX: Final = 4
 _TIGHT_BYTES: Final = 32 * MIB  # with less room than this beyond what is dirty, the estimate is not relied on
 _TRIES_MAX: Final = 3  # of a store that the daemon reports a fault for, unless that may pass
 _TRY_PAUSE_S: Final = 1.0

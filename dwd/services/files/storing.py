@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import trio
 
+from dwd.codec.memory import Writable
 from dwd.model.errors import Overloaded
 from dwd.model.ids import SessionId
 from dwd.model.protection import Protection
@@ -26,7 +27,7 @@ class FileWriter:
         self._segments = segments
         self._space = space
 
-    async def store(self, session: SessionId, request: Store, payload: bytearray, length: int) -> Outcome:
+    async def store(self, session: SessionId, request: Store, payload: Writable, length: int) -> Outcome:
         """Store a request's payload, which has room for padding behind its `length` bytes.
 
         When this returns it survives a crash of the daemon.
@@ -57,7 +58,7 @@ class FileWriter:
         self._space.check_metadata()
         self._submit(session, request, None, done)
 
-    async def _store_segment(self, session: SessionId, request: Store, payload: bytearray, length: int) -> Outcome:
+    async def _store_segment(self, session: SessionId, request: Store, payload: Writable, length: int) -> Outcome:
         segment = await self._segments.write(
             self._metadata.new_segment_id(), payload, length, self._protection_of(request)
         )

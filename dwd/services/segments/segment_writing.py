@@ -13,9 +13,11 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.codec.memory import Writable
 from dwd.ec.segment_image import SegmentImage, ShardImage, build_shards
 from dwd.model.errors import BrickFault, NoSpace
 from dwd.model.ids import NO_BRICK, BrickId, LogIndex, SegmentId, ShardIndex, VolumeId
+from dwd.model.limits import FLIGHTS_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.placement.rendezvous import Chooser
@@ -81,8 +83,11 @@ class SegmentWriter:
         self._bricks = bricks
         self._calls = calls
         self._counters = counters
+        # Segments that are at the disks together end together, for they share the flushes. With none encoded and ready
+        # behind them the disks would rest (ADR 7). No brick is late for one that waits here.
+        self._at_disks = trio.CapacityLimiter(FLIGHTS_MAX // 2)
 
-    async def write(self, segment: SegmentId, buffer: bytearray, length: int, wanted: Protection) -> Segment:
+    async def write(self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection) -> Segment:
         """Store the first `length` bytes of a buffer with room for padding behind them.
 
         Raises:
@@ -97,7 +102,8 @@ class SegmentWriter:
             attempt = _Try(placement)
             kept = False
             try:
-                await self._store(segment, attempt, image)
+                async with self._at_disks:
+                    await self._store(segment, attempt, image)
                 kept = attempt.good
             finally:
                 if not kept:
@@ -111,7 +117,7 @@ class SegmentWriter:
             full = full or attempt.full
         raise self._nowhere(avoided, full=full)
 
-    async def _encode(self, segment: SegmentId, protection: Protection, buffer: bytearray, length: int) -> SegmentImage:
+    async def _encode(self, segment: SegmentId, protection: Protection, buffer: Writable, length: int) -> SegmentImage:
         def encode() -> tuple[SegmentImage, float]:
             begun = perf_counter()
             return build_shards(self._volume, segment, protection, buffer, length), perf_counter() - begun

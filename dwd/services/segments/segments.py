@@ -8,10 +8,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 
 import trio
 
+from dwd.codec.memory import Writable
 from dwd.ec.layout import ShardRange
 from dwd.model.errors import BrickFault, NoSpace
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
-from dwd.model.limits import SEGMENT_BYTES_MAX, SHARDS_MAX
+from dwd.model.limits import FLIGHTS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.ports import Brick
@@ -22,7 +23,6 @@ from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.segments.segment_reading import SegmentReader
 from dwd.services.segments.segment_writing import SegmentWriter
 
-_WRITES_IN_FLIGHT_MAX = 4  # segments; each holds its bytes and parity, and its shards' worker threads
 PAYLOAD_SLACK = SHARDS_MAX * 64  # room behind a segment for padding its last shards
 
 
@@ -35,7 +35,7 @@ class Segments:
         self.counters = SegmentStatistics()
         self.in_flight: set[SegmentId] = set()  # written or being written, but not yet named by a command
         self.on_damage: Callable[[SegmentId, ShardIndex], None] = _pass_over  # the healer's; never blocks
-        self._writing = trio.CapacityLimiter(_WRITES_IN_FLIGHT_MAX)
+        self._writing = trio.CapacityLimiter(FLIGHTS_MAX)  # each holds its parity
         self._calls = BrickCalls(bricks)
         self._writer = SegmentWriter(volume, bricks, self._calls, self.counters)
         self._reader = SegmentReader(bricks, self._calls, self.counters, self._damaged)
@@ -59,7 +59,7 @@ class Segments:
         return self._rebuilder.in_progress
 
     async def write(
-        self, segment: SegmentId, buffer: bytearray, length: int, wanted: Protection | None = None
+        self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection | None = None
     ) -> Segment:
         """Store the first `length` bytes of a buffer, which must have PAYLOAD_SLACK more and stay untouched.
 

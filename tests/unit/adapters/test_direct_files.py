@@ -45,29 +45,36 @@ def test_nothing_stays_in_the_page_cache(tmp_path: Path) -> None:
 
 def test_a_failure_leaves_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A disk that is full takes a part; nothing of it stays."""
-    real = os.pwrite
+    real = os.pwritev
 
-    def half(fd: int, data: memoryview, at: int) -> int:
+    def half(fd: int, views: Sequence[memoryview], at: int) -> int:
         if at:
             raise OSError(errno.ENOSPC, "full")
-        return real(fd, data[: len(data) // 2], at)
+        return real(fd, [views[0][: len(views[0]) // 2]], at)
 
-    monkeypatch.setattr(os, "pwrite", half)
+    monkeypatch.setattr(os, "pwritev", half)
     with pytest.raises(OSError, match="full"):
         create_file(tmp_path / "file", [contents(1 << 20)], Staging())
     assert not list(tmp_path.iterdir())
 
 
-def test_a_short_write_goes_on_at_a_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a disk did not take whole is given again."""
-    real = os.pwrite
+@pytest.mark.parametrize(("start", "length"), [(0, 65_536), (64, 65_536), (0, 50_000)])
+def test_a_short_write_goes_on_at_a_block(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, start: int, length: int
+) -> None:
+    """What a disk did not take whole is given again; a body in whole blocks from where it lies."""
+    real, sources = os.pwritev, []
+    body = memoryview(mmap.mmap(-1, start + length))[start:]
+    body[:] = contents(length)
 
-    def short(fd: int, data: memoryview, at: int) -> int:
-        return real(fd, data[:8192], at) - 100 if len(data) > 8192 else real(fd, data, at)
+    def short(fd: int, views: Sequence[memoryview], at: int) -> int:
+        sources.append(views[-1].obj)
+        return real(fd, [views[0][:8192]], at) - (100 if len(views[0]) > 8192 else 0)
 
-    monkeypatch.setattr(os, "pwrite", short)
-    create_file(tmp_path / "file", [contents(50_000)], Staging())
-    assert (tmp_path / "file").read_bytes() == contents(50_000)
+    monkeypatch.setattr(os, "pwritev", short)
+    create_file(tmp_path / "file", [contents(4096), body], Staging())
+    assert (tmp_path / "file").read_bytes() == contents(4096) + contents(length)
+    assert (sources[0] is body.obj) == (start == length % 4096 == 0)
 
 
 def test_where_there_is_no_such_way_the_cache_is_used(brick: BrickDirectory, monkeypatch: pytest.MonkeyPatch) -> None:

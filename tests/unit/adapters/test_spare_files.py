@@ -132,19 +132,19 @@ def test_a_disk_that_fills_up_gets_them_back(brick: BrickDirectory, monkeypatch:
     free = brick.space().free
     remove_two(brick)
     assert abs(brick.space().free - free) < 64 * MIB  # others write to this disk
-    real, tries = os.pwrite, []
+    real, tries = os.pwritev, []
 
-    def full(fd: int, data: bytes, at: int) -> int:
+    def full(fd: int, data: list[memoryview], at: int) -> int:
         tries.append(spares(brick))
         if spares(brick):
             raise OSError(errno.ENOSPC, "full")
         return real(fd, data, at)
 
-    monkeypatch.setattr(os, "pwrite", full)
+    monkeypatch.setattr(os, "pwritev", full)
     write(brick, LATER, 8 * MIB)
     assert len(tries[0]) == 2
     assert not spares(brick)
-    monkeypatch.setattr(os, "pwrite", real)
+    monkeypatch.setattr(os, "pwritev", real)
     brick.remove_shard(LATER, INDEX)
     monkeypatch.setattr(spare_files, "SPARE_BYTES_MAX", MIB)
     assert spares(brick)
