@@ -19,16 +19,18 @@ import trio
 from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
 from dwfs.answers import DaemonFault
 from dwfs.lately import LATELY
-from dwfs.metering import METERS, TIMES_MAX
+from dwfs.metering import METERS, Meter
 from dwfs.patience import Interrupted
 from dwfs.slowness import SLOW_S, Slow
-from dwfs.tracing import KEPT, TRACER
+from dwfs.tracing import KEPT, PLAIN_S, TRACER
+from dwfs.watch import REQUESTS
 
 _Parameters = ParamSpec("_Parameters")
 _Result = TypeVar("_Result")
 _Handler: TypeAlias = Callable[_Parameters, Coroutine[None, None, _Result]]
-_kept: Final = KEPT.get
+_Arguments: TypeAlias = tuple[object, ...]
 
+_NUMBERED: Final = (NamespaceRefusal, DaemonFault)
 _LINKS_MAX: Final = 16  # between a task of pyfuse3 and our handler there are five
 
 log = logging.getLogger(__name__)
@@ -36,7 +38,7 @@ log = logging.getLogger(__name__)
 
 def errno_of(error: DwError) -> int:
     """The errno that an application sees. What concerns the daemon and not the request is EIO."""
-    if isinstance(error, NamespaceRefusal | DaemonFault):
+    if isinstance(error, _NUMBERED):
         return error.number or errno.EIO
     if isinstance(error, Interrupted):
         return errno.EINTR
@@ -49,39 +51,54 @@ def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, 
     Every request passes here, so what is done for all of them is written out, and calls are left to the rare ones.
     """
     meter = METERS[handler.__name__]
-    names = inspect.signature(handler).parameters
-    has_context, has_handle = "ctx" in names, "fh" in names  # the kernel names who asks, or he has opened the handle
+    asker = _asker_of(handler)
 
     @functools.wraps(handler)
     async def answer(*args: object) -> _Result:  # pyfuse3 passes all by position
-        began, failure = perf_counter(), ""
-        thread = args[-1].pid if has_context else LATELY.handles.openers.get(args[1], 0) if has_handle else 0  # type: ignore[attr-defined, call-overload]
-        if TRACER.until_next > 0:
-            TRACER.until_next -= 1
+        if meter.left > 0:
+            began = REQUESTS.last
         else:
-            TRACER.begin()
+            meter.begin_run(asker(args), REQUESTS.last)
+            began = perf_counter()
         try:
-            return await handler(*args)  # type: ignore[call-arg, arg-type]
-        except NamespaceRefusal as refusal:
-            raise pyfuse3.FUSEError(refusal.number) from None
+            result = await handler(*args)  # type: ignore[call-arg, arg-type]
         except DwError as error:
-            meter.failed += 1
-            failure = error.code
-            log.warning("%s: %s", meter.operation, error)
+            _end(meter, args, asker(args), began, error)
             raise pyfuse3.FUSEError(errno_of(error)) from None
-        finally:
-            took = perf_counter() - began
-            times = meter.uncounted.get(thread)
-            if times is None or len(times) >= TIMES_MAX:
-                times = meter.room_for(thread)
-            times.append(took)
-            if took >= SLOW_S:
-                slow = _told(meter.operation, args, thread, (began, began + took), failure)
-                LATELY.was_slow(trio.lowlevel.current_task(), slow)
-            if failure or took >= TRACER.slow_s or _kept() is not None:
-                TRACER.end(meter.operation, took, failure)
+        if perf_counter() - began < TRACER.plain_s:
+            meter.left -= 1
+        else:
+            _end(meter, args, asker(args), began, None)
+        return result
 
     return cast("_Handler[_Parameters, _Result]", answer)
+
+
+def _end(meter: Meter, arguments: _Arguments, thread: int, began: float, error: DwError | None) -> None:
+    """A request is over that is not plain, or that began a run."""
+    took, kept, failure = perf_counter() - began, KEPT.get(), ""
+    if error is None:
+        if took < PLAIN_S and not (kept and kept.calls):
+            meter.sample_s = took
+    elif not isinstance(error, NamespaceRefusal):
+        meter.failed += 1
+        failure = error.code
+        log.warning("%s: %s", meter.operation, error)
+    meter.add(thread, took)
+    if took >= SLOW_S:
+        slow = _told(meter.operation, arguments, thread, (began, began + took), failure)
+        LATELY.was_slow(trio.lowlevel.current_task(), slow)
+    TRACER.end(meter.operation, took, failure)
+
+
+def _asker_of(handler: _Handler[_Parameters, _Result]) -> Callable[[_Arguments], int]:
+    """Finds the thread behind a handler's arguments: the kernel names it, or it has opened the handle. 0: unknown."""
+    names = inspect.signature(handler).parameters
+    if "ctx" in names:
+        return lambda args: cast("pyfuse3.RequestContext", args[-1]).pid
+    if "fh" in names:
+        return lambda args: LATELY.handles.openers.get(cast("int", args[1]), 0)
+    return lambda _: 0
 
 
 def _told(
@@ -107,7 +124,8 @@ def lasting(task: trio.lowlevel.Task) -> Slow | None:
     if frame is None:
         return None
     known = frame.f_locals
-    return _told(known["meter"].operation, known["args"], known["thread"], (known["began"], perf_counter()))
+    thread = known["asker"](known["args"])
+    return _told(known["meter"].operation, known["args"], thread, (known["began"], perf_counter()))
 
 
 def arguments_of(task: trio.lowlevel.Task) -> tuple[object, ...]:

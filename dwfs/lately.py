@@ -67,10 +67,12 @@ class Lately:
 
     def asked(self, thread: int, operations: int, seconds: float) -> None:
         """A thread has asked for so many more, which took so long."""
-        if thread not in self._loads and len(self._loads) >= _LOADS_MAX:
-            for old in list(self._loads)[: _LOADS_MAX // 2]:
-                del self._loads[old]
-        load = self._loads.setdefault(thread, Load())
+        load = self._loads.get(thread)
+        if load is None:
+            if len(self._loads) >= _LOADS_MAX:
+                for old in list(self._loads)[: _LOADS_MAX // 2]:
+                    del self._loads[old]
+            load = self._loads[thread] = Load()
         load.operations += operations
         load.seconds += seconds
 

@@ -1,59 +1,80 @@
 """What this process counts of the kernel's requests: one process is one mount, so each operation has one meter.
 
-Rules: a request costs two looks at the clock and a place in a list. Times are sorted into buckets and added up many at
-once, by C, when a list is full or somebody reads: between two requests the core's caches are cold, and each line of
-Python costs three times what it does in a loop.
+Rules (ADR 19): every request is counted. One that is plain (quick, successful, nothing kept for a trace) costs a look
+at the clock and a subtraction: it is booked with its run, to the thread that began the run and with the time of the
+last plain one that was sampled. All others are booked by themselves, and so is the first of a run. A run is one
+request, and grows only while they come quickly.
 """
 
-from bisect import bisect_right
+import math
+import random
+from bisect import bisect_left
 from typing import Final
 
 from dwd.wire.messages import OperationTimes
 from dwd.wire.metric import SECONDS_BOUNDS
 from dwd.wire.metrics_mount import OPERATIONS
 from dwfs.lately import LATELY
+from dwfs.tracing import TRACER
 
-TIMES_MAX: Final = 256  # of one thread, that are not counted yet
-_THREADS_MAX: Final = 16  # that have such times
+_RUN_MAX: Final = 1024  # requests
+_BUSY_S: Final = 0.001  # runs grow while one lasts less than this for each request that it might have had,
+_RUN_S_MAX: Final = 0.25  # and less than this in all
+_GROWTH: Final = 1.03
 
 
 class Meter:
-    """Of one operation. `uncounted` and `failed` are changed in place, by dwfs.errno_map."""
-
-    __slots__ = ("_counts", "_seconds", "failed", "operation", "uncounted")
+    """Of one operation. `left`, `sample_s` and `failed` are changed in place, by dwfs.errno_map."""
 
     def __init__(self, operation: str) -> None:
-        self.operation: Final = operation
-        self.uncounted: Final[dict[int, list[float]]] = {}  # seconds, by the thread that asked
+        self.left = 0  # requests until the run is over; less than none where several were under way
+        self.sample_s = 0.0
         self.failed = 0
+        self.operation: Final = operation
+        self._booked_to = 0  # what `left` would be without the plain ones
+        self._thread = 0  # that began the run, and
+        self._began = -math.inf  # when
+        self._longest = 1  # that a run may be
+        self._next_is_drawn = False  # the request behind the run; otherwise it has its chance yet
         self._counts = [0] * (len(SECONDS_BOUNDS) + 1)
         self._seconds = 0.0
 
-    def room_for(self, thread: int) -> list[float]:
-        """An empty list in `uncounted`, for a thread that has none, or a full one."""
-        if thread in self.uncounted or len(self.uncounted) >= _THREADS_MAX:
-            self._count()
-        return self.uncounted.setdefault(thread, [])
+    def begin_run(self, thread: int, came: float) -> None:
+        """With the request in hand, which came then (-inf: nobody notes that, so each is timed by itself).
+
+        The length is drawn, lest it keep step with programs that take turns.
+        """
+        is_busy = came < self._began + min(_RUN_S_MAX, _BUSY_S * self._longest)
+        self._longest = min(_RUN_MAX, math.ceil(self._longest * _GROWTH)) if is_busy else max(1, self._longest // 2)
+        TRACER.begin(is_drawn=self._next_is_drawn)
+        self._end_run()
+        self._thread, self._began = thread, came
+        most, undrawn = int(random.random() * self._longest), TRACER.undrawn()  # noqa: S311 - no secret
+        self._next_is_drawn = undrawn < most
+        if others := min(most, undrawn):
+            self.left = self._booked_to = 1 + others
+
+    def add(self, thread: int, seconds: float) -> None:
+        """Book a request by itself."""
+        self.left -= 1
+        self._booked_to -= 1
+        self._book(thread, 1, seconds)
 
     def read(self) -> OperationTimes:
-        """As it is told; from now on dwfs.lately knows who asked for it, too."""
-        self._count()
+        """As it is told; the run ends, and dwfs.lately knows who asked for it."""
+        self._end_run()
         return OperationTimes(self.operation, tuple(self._counts), self._seconds, self.failed)
 
-    def _count(self) -> None:
-        times: list[float] = []
-        for thread, own in self.uncounted.items():
-            LATELY.asked(thread, len(own), sum(own))
-            times += own
-        self.uncounted.clear()
-        self._seconds += sum(times)
-        times.sort()
-        below = 0
-        for bucket, bound in enumerate(SECONDS_BOUNDS):
-            within = bisect_right(times, bound)
-            self._counts[bucket] += within - below
-            below = within
-        self._counts[-1] += len(times) - below
+    def _end_run(self) -> None:
+        if plain := self._booked_to - self.left:
+            self._book(self._thread, plain, self.sample_s)
+        self.left = self._booked_to = 0
+        self._next_is_drawn = False
+
+    def _book(self, thread: int, count: int, each_s: float) -> None:
+        self._counts[bisect_left(SECONDS_BOUNDS, each_s)] += count
+        self._seconds += count * each_s
+        LATELY.asked(thread, count, count * each_s)
 
 
 class Traffic:

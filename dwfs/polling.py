@@ -24,7 +24,7 @@ import pyfuse3
 import trio
 
 from dwfs.cache.spinning import SpinPolicy
-from dwfs.watch import KERNEL, Ready, Watch
+from dwfs.watch import KERNEL, REQUESTS, Ready, Watch
 
 RUN_S_MAX: Final = 0.0025  # without a checkpoint
 FUNCTION: Final = "_wait_fuse_readable"
@@ -93,7 +93,7 @@ def install(watch: Watch) -> int | None:
     if park is None or descriptor is None:
         return None
     watch.set_kernel(descriptor)
-    setattr(pyfuse3, FUNCTION, RequestWait(park, watch, SpinPolicy()).wait)
+    setattr(pyfuse3, FUNCTION, RequestWait(park, watch, REQUESTS).wait)
     return descriptor
 
 

@@ -30,9 +30,10 @@ from dwd.wire.messages import TracingWanted
 from dwfs.calls import Call
 
 SPANS_MAX: Final = 1024  # that wait to be told; more are dropped, and counted
+PLAIN_S: Final = 0.0005  # a request that takes so long is never plain (dwfs.metering)
 _CALLS_MAX: Final = 16  # of one operation
 _NS: Final = 1e9
-_NEVER: Final = 1 << 29  # operations, after which is drawn again; small enough for the quick arithmetic of CPython
+_NEVER: Final = 1 << 29  # operations
 _Call = tuple[int, str, float, float, str]  # correlation, kind, when it began and ended by perf_counter, failure
 
 
@@ -58,12 +59,14 @@ class Tracer:
     """The port Sink of a mount. Off until a daemon wants to hear of traces."""
 
     def __init__(self) -> None:
+        self.plain_s = 0.0  # an operation that takes less needs no end(); 0 while one is under way that does
         self.is_on = False
         self.own_rate: float | None = None  # goes before what the daemon says
         self.slow_s = math.inf
         self.dropped = 0
         self._rate = 0.0
-        self.until_next = _NEVER  # operations that are not drawn before the next that is; dwfs.errno_map counts, too
+        self._youngest: Kept | None = None
+        self._kept_at = self._kept_before_at = -math.inf  # when that was made, and the one before it
         self._session = b""
         self._spans: deque[Span] = deque()
 
@@ -77,33 +80,40 @@ class Tracer:
         self._rate = min(1.0, rate) if rate > 0 else 0.0
         self.slow_s = wanted.slow_s
         self._session = session
-        self._draw()
 
-    def begin(self) -> None:
-        """An operation begins; what its task calls from now on belongs to it."""
-        if self.until_next > 0:
-            self.until_next -= 1
-            return
-        self._draw()
-        if self._rate:
+    def begin(self, *, is_drawn: bool = False) -> None:
+        """An operation begins, and has its chance unless undrawn() chose it; what its task calls belongs to it."""
+        self.plain_s = 0.0
+        if self._rate and (is_drawn or random.random() < self._rate):  # noqa: S311 - no secret
             ids = random.randbytes(TRACE_BYTES + SPAN_BYTES)  # noqa: S311 - no secret
-            KEPT.set(Kept(Active(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
+            self._keep(Kept(Active(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
 
     def kept(self) -> Kept | None:
         """Of the operation in hand, and of the tasks that it starts from now on; None: nothing is traced."""
         if not self.is_on:
             return None
-        kept = KEPT.get()
-        if kept is None:
-            KEPT.set(kept := Kept(None))
-        return kept
+        self.plain_s = 0.0
+        return KEPT.get() or self._keep(Kept(None))
 
     def end(self, name: str, took: float, failure: str) -> None:
         """The operation in hand is over; `took` in seconds."""
-        kept = self.kept()
-        KEPT.set(None)
-        if kept is not None and (kept.active is not None or took >= self.slow_s or failure):
-            self._tell(kept, name, took, failure)
+        kept = KEPT.get()
+        if kept is not None:
+            KEPT.set(None)
+        if self.is_on and (failure or took >= self.slow_s or (kept and kept.active)):
+            self._tell(kept or Kept(None), name, took, failure)
+        self.plain_s = 0.0 if self._under_way(kept) else min(PLAIN_S, self.slow_s)
+
+    def _under_way(self, ended: Kept | None) -> bool:
+        """Whether another operation may end yet that has kept something, and is quick enough to pass for plain."""
+        if ended is self._youngest:
+            self._youngest, self._kept_at = None, self._kept_before_at
+        return time.perf_counter() < self._kept_at + PLAIN_S
+
+    def _keep(self, kept: Kept) -> Kept:
+        KEPT.set(kept)
+        self._youngest, self._kept_before_at, self._kept_at = kept, self._kept_at, time.perf_counter()
+        return kept
 
     def _tell(self, kept: Kept, name: str, took: float, failure: str) -> None:
         now_ns, now = self.now_ns(), time.perf_counter()
@@ -126,15 +136,14 @@ class Tracer:
         """What a call of an operation that was drawn is to carry."""
         return active.trace + span_of(derived_context(self._session, correlation))
 
-    def _draw(self) -> None:
+    def undrawn(self) -> int:
         """How many operations go by before the next that is traced: geometric, so that each has the same chance."""
         if self._rate <= 0.0:
-            self.until_next = _NEVER
-        elif self._rate >= 1.0:
-            self.until_next = 0
-        else:
-            chance = 1.0 - random.random()  # noqa: S311 - no secret
-            self.until_next = int(math.log(chance) / math.log1p(-self._rate))
+            return _NEVER
+        if self._rate >= 1.0:
+            return 0
+        chance = 1.0 - random.random()  # noqa: S311 - no secret
+        return int(min(_NEVER, math.log(chance) / math.log1p(-self._rate)))
 
     def now_ns(self) -> int:
         """The time of day."""

@@ -15,6 +15,7 @@ from dwfs.cache.spinning import SpinPolicy
 
 SPIN_S: Final = 60e-6  # busy: longer than a program takes between two calls, or the daemon for what needs no disk
 SLEEP_MS: Final = 2  # asleep; what only trio knows of (timers, threads) waits so long at most
+REQUESTS: Final = SpinPolicy()  # of the wait for the kernel, of which a process has one; it knows when the last came
 
 
 @attrs.frozen

@@ -39,7 +39,7 @@ class Staging:
 
     def write(self, fd: int, parts: Sequence[bytes | memoryview]) -> None:
         """Write all of an empty file that was opened with O_DIRECT."""
-        *head, body = map(memoryview, parts)
+        head, body = parts[:-1], memoryview(parts[-1])
         length = sum(map(len, parts))
         if length - len(body) == BLOCK_BYTES and _lies_in_blocks(body):
             page = self._heads.take(BLOCK_BYTES)

@@ -1,7 +1,6 @@
 """What applications see of our failures."""
 
 import errno
-from types import SimpleNamespace
 
 import pyfuse3
 import pytest
@@ -10,7 +9,7 @@ from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Unr
 from dwfs import errno_map
 from dwfs.answers import DaemonFault
 from dwfs.errno_map import answering, errno_of
-from dwfs.metering import METERS, TIMES_MAX
+from dwfs.metering import METERS
 from dwfs.patience import Interrupted
 
 
@@ -52,7 +51,7 @@ async def test_a_bug_is_not_turned_into_an_errno() -> None:
 
 async def test_what_a_handler_does_is_metered(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request falls into the bucket of its time; one that failed counts as such, an answer of POSIX does not."""
-    times = iter((1.0, 1.0003, 2.0, 2.0, 3.0, 99.0))
+    times = iter((1.0, 1.0003, 1.0003, 2.0, 2.0, 3.0, 99.0))
     monkeypatch.setattr(errno_map, "perf_counter", lambda: next(times))
     meter = METERS["rmdir"]
     before = meter.read()
@@ -72,19 +71,3 @@ async def test_what_a_handler_does_is_metered(monkeypatch: pytest.MonkeyPatch) -
     added = [count - old for count, old in zip(now.counts, before.counts, strict=True)]
     assert (added[0], added[3], added[-1], sum(added)) == (1, 1, 1, 3)
     assert (now.failed - before.failed, round(now.seconds - before.seconds, 3)) == (1, 96.0)
-
-
-@pytest.mark.parametrize("threads", [1, 3, 5000])
-async def test_times_that_nobody_reads_are_bounded_and_all_counted(threads: int) -> None:
-    """However many ask."""
-    meter = METERS["statfs"]
-    before = sum(meter.read().counts)
-
-    @answering
-    async def statfs(ctx: SimpleNamespace) -> None:
-        pass
-
-    for number in range(5000):
-        await statfs(SimpleNamespace(pid=(1 << 30) + number % threads))
-        assert sum(map(len, meter.uncounted.values())) <= 3 * TIMES_MAX
-    assert sum(meter.read().counts) == before + 5000
