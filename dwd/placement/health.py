@@ -7,6 +7,7 @@ a single missing file, a full disk.
 """
 
 import errno
+import math
 import statistics
 from collections import deque
 from collections.abc import Mapping
@@ -78,6 +79,8 @@ class BrickHealth:
         self._samples = 0
         self._mean = 0.0
         self._slow_since: float | None = None
+        self._slow_s = SLOW_S_LEAST  # what was slow at the last judgement
+        self._slow_began = -math.inf  # the last operation that took so long
         self._evidence_at = now
         self._calm_since = now
 
@@ -101,6 +104,8 @@ class BrickHealth:
             return
         self._successes += 1
         self._samples += 1
+        if seconds > self._slow_s:
+            self._slow_began = max(self._slow_began, now - seconds)
         share = max(LATENCY_SHARE, 1 / self._samples)
         self._mean += share * (seconds - self._mean)
 
@@ -136,7 +141,8 @@ class BrickHealth:
         """See whether the brick is slow now: hard to become, and then hard to lose."""
         factor = SLOW_FACTOR if self._slow_since is None else CALM_FACTOR
         latency = self.latency
-        if latency is None or peers is None or latency <= max(SLOW_S_LEAST, factor * peers):
+        self._slow_s = max(SLOW_S_LEAST, factor * (peers or 0.0))
+        if latency is None or peers is None or latency <= self._slow_s:
             self._slow_since = None
             return
         self._slow_since = now if self._slow_since is None else self._slow_since
@@ -150,6 +156,8 @@ class BrickHealth:
     def _latency_evidence(self, now: float, peers: float | None) -> str:
         if self._slow_since is None or peers is None or now - self._slow_since < SLOW_HOLD_S:
             return ""
+        if self._slow_began < self._slow_since:
+            return ""  # slow once, and not since: this process may have stood still
         return (
             f"{self._mean * 1000:.0f} ms an operation for {now - self._slow_since:.0f} s, "
             f"and its peers need {peers * 1000:.1f} ms"

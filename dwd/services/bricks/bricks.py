@@ -23,6 +23,7 @@ from dwd.placement.health import BrickHealth, Health, Verdict, against, peer_med
 from dwd.placement.rendezvous import Candidate
 from dwd.ports import Brick, BrickSpace
 from dwd.services.bricks.standpoint import Standpoint
+from dwd.services.timing.allowance import allowing
 from dwd.services.timing.beats import until_next_beat
 
 _T = TypeVar("_T")
@@ -337,7 +338,7 @@ class Bricks:
 
     async def _look_bounded(self, place: _Place) -> None:
         brick = place.brick
-        with trio.move_on_after(_ANSWER_S_MAX) as scope:
+        async with allowing(_ANSWER_S_MAX) as allowance:
             try:
                 if brick is not None:
                     began = trio.current_time()
@@ -349,7 +350,7 @@ class Bricks:
                 self._vanish(place, Condition.MISSING, str(fault))
             except Refusal as refusal:
                 self._vanish(place, Condition.FOREIGN, str(refusal))
-        if scope.cancelled_caught:
+        if allowance.scope.cancelled_caught:
             self._vanish(place, Condition.FAULTED, f"it has not answered for {_ANSWER_S_MAX:.0f} s")
 
     async def _in_thread(self, place: _Place, function: Callable[[], _T]) -> _T:

@@ -26,6 +26,7 @@ from dwd.services.bricks.bricks import Bricks
 from dwd.services.segments.computed_shards import ComputedShards
 from dwd.services.segments.hedging import Hedging
 from dwd.services.segments.segment_counters import SegmentStatistics
+from dwd.services.timing.allowance import allowing
 
 _ANSWER_S_MAX: Final = 5.0  # of a brick, when no hedge is allowed any more
 _INLINE_BYTES_MAX: Final = 32 * 1024  # of a range: computing that takes less time than a thread
@@ -139,7 +140,7 @@ class SegmentReader:
         """Compute the bytes that a brick keeps us waiting for, unless they come first."""
         part = asked.part
         if not self._hedging.take():
-            with trio.move_on_after(_ANSWER_S_MAX):
+            async with allowing(_ANSWER_S_MAX):
                 await asked.answered.wait()
         if asked.found is not None:
             return asked.found
@@ -150,7 +151,7 @@ class SegmentReader:
                 nursery.start_soon(_cancel_when_found, asked, race)
                 computed = await self._compute_streamed(segment, part, problems)
                 if computed is None:
-                    with trio.move_on_after(_ANSWER_S_MAX):
+                    async with allowing(_ANSWER_S_MAX):
                         await asked.answered.wait()
                 race.cancel()
         if asked.failure is not None:

@@ -5,7 +5,6 @@ segment that has one shard more than it needs is kept with what it has, and the 
 it is written anew on the bricks that work, at what then fits. Nothing of a failed try is left.
 """
 
-import math
 from collections.abc import Sequence
 from time import perf_counter
 from typing import Final
@@ -24,6 +23,7 @@ from dwd.placement.rendezvous import Chooser
 from dwd.services.bricks.brick_calls import BrickCalls, ShardWrite
 from dwd.services.bricks.bricks import Bricks, Condition
 from dwd.services.segments.segment_counters import SegmentStatistics
+from dwd.services.timing.allowance import Allowance, allowing
 
 _TRIES_MAX: Final = 6  # with fewer bricks each time
 _SHARD_WRITE_S_MAX: Final = 15.0  # then the bricks that have not answered are given up
@@ -103,7 +103,8 @@ class SegmentWriter:
             kept = False
             try:
                 async with self._at_disks:
-                    await self._store(segment, attempt, image)
+                    if self._still_holds(placement):
+                        await self._store(segment, attempt, image)
                 kept = attempt.good
             finally:
                 if not kept:
@@ -141,6 +142,12 @@ class SegmentWriter:
                 return _Placement(protection, chosen, [c.brick for c in candidates if c.brick not in chosen])
         raise self._nowhere(avoided, full=full)
 
+    def _still_holds(self, placement: _Placement) -> bool:
+        """Whether all its bricks take shards yet: the segments before it may have given one up."""
+        takers = {candidate.brick for candidate in self._bricks.writable(within_reserve=True)}
+        placement.spares[:] = [spare for spare in placement.spares if spare in takers]
+        return takers.issuperset(placement.bricks)
+
     def _nowhere(self, avoided: set[BrickId], *, full: bool) -> NoSpace | BrickFault:
         """What to raise: want of room if that is all that is wrong with a brick."""
         conditions = {number: self._bricks.condition(number) for number in self._bricks.records()}
@@ -151,21 +158,18 @@ class SegmentWriter:
         return BrickFault(f"no brick takes a shard ({evidence}); bring one back, or add one")
 
     async def _store(self, segment: SegmentId, attempt: _Try, image: SegmentImage) -> None:
-        began = trio.current_time()
-
-        async def store(index: ShardIndex, brick: BrickId, shard: ShardImage, scope: trio.CancelScope) -> None:
+        async def store(index: ShardIndex, brick: BrickId, shard: ShardImage, allowance: Allowance) -> None:
             target: BrickId | None = brick
             while target is not None:
                 if await self._store_shard(segment, index, target, shard, attempt):
-                    self._hurry(attempt, began, scope)
+                    self._hurry(attempt, allowance)
                     return
                 target = attempt.placement.spares.pop(0) if attempt.placement.spares else None
 
         # Shielded: a mount that hangs up must not make bricks late for everybody else.
-        with trio.CancelScope(deadline=began + _SHARD_WRITE_S_MAX, shield=True) as scope:
-            async with trio.open_nursery() as nursery:
-                for index, (brick, shard) in enumerate(zip(attempt.placement.bricks, image.shards, strict=True)):
-                    nursery.start_soon(store, ShardIndex(index), brick, shard, scope)
+        async with allowing(_SHARD_WRITE_S_MAX, shield=True) as allowance, trio.open_nursery() as nursery:
+            for index, (brick, shard) in enumerate(zip(attempt.placement.bricks, image.shards, strict=True)):
+                nursery.start_soon(store, ShardIndex(index), brick, shard, allowance)
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def _store_shard(
@@ -180,11 +184,11 @@ class SegmentWriter:
         return write.stored
 
     @staticmethod
-    def _hurry(attempt: _Try, began: float, scope: trio.CancelScope) -> None:
+    def _hurry(attempt: _Try, allowance: Allowance) -> None:
         """Once the bytes can be read back, the bricks that keep us waiting have only so much time more."""
-        now = trio.current_time()
-        if len(attempt.stored) >= attempt.placement.protection.k and math.isfinite(scope.deadline):
-            scope.deadline = min(scope.deadline, now + max(_PATIENCE_S, _PATIENCE * (now - began)))
+        if len(attempt.stored) >= attempt.placement.protection.k:
+            more = max(_PATIENCE_S, _PATIENCE * allowance.spent)
+            allowance.seconds = min(allowance.seconds, allowance.spent + more)
 
     async def _abandon(self, attempt: _Try) -> set[BrickId]:
         """Remove what a failed or cancelled try has stored; the bricks that would not."""

@@ -152,3 +152,15 @@ def test_peers_are_the_others() -> None:
     medians = peer_medians(latencies)
     assert medians == pytest.approx({1: 4.6, 2: 4.55, 3: 0.15, 4: 0.2})
     assert peer_medians({BrickId(1): 0.1, BrickId(2): 0.2}) == {1: None, 2: None}
+
+
+def test_one_standstill_makes_no_suspect() -> None:
+    """What was under way when the process stopped took long, and keeps the mean high for minutes."""
+    brick = BrickHealth(0)
+    work(brick, 0, 100)
+    for _ in range(4):
+        brick.observe(130, 30.0, None)
+        brick.judge(130, PEERS)
+    for now in range(131, 400):
+        work(brick, now, 1)
+        assert brick.health.verdict is Verdict.HEALTHY
