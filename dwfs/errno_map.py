@@ -56,9 +56,10 @@ def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, 
     @functools.wraps(handler)
     async def answer(*args: object) -> _Result:  # pyfuse3 passes all by position
         if meter.left > 0:
+            meter.left -= 1
             began = REQUESTS.last
         else:
-            meter.begin_run(asker(args), REQUESTS.last)
+            meter.begin_run(REQUESTS.last)
             began = perf_counter()
         try:
             result = await handler(*args)  # type: ignore[call-arg, arg-type]
@@ -66,7 +67,7 @@ def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, 
             _end(meter, args, asker(args), began, error)
             raise pyfuse3.FUSEError(errno_of(error)) from None
         if perf_counter() - began < TRACER.plain_s:
-            meter.left -= 1
+            meter.plain += 1
         else:
             _end(meter, args, asker(args), began, None)
         return result
@@ -79,12 +80,12 @@ def _end(meter: Meter, arguments: _Arguments, thread: int, began: float, error: 
     took, kept, failure = perf_counter() - began, KEPT.get(), ""
     if error is None:
         if took < PLAIN_S and not (kept and kept.calls):
-            meter.sample_s = took
+            meter.sample = thread, took
     elif not isinstance(error, NamespaceRefusal):
         meter.failed += 1
         failure = error.code
         log.warning("%s: %s", meter.operation, error)
-    meter.add(thread, took)
+    meter.book(thread, took)
     if took >= SLOW_S:
         slow = _told(meter.operation, arguments, thread, (began, began + took), failure)
         LATELY.was_slow(trio.lowlevel.current_task(), slow)

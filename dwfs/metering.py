@@ -1,8 +1,8 @@
 """What this process counts of the kernel's requests: one process is one mount, so each operation has one meter.
 
 Rules (ADR 19): every request is counted. One that is plain (quick, successful, nothing kept for a trace) costs a look
-at the clock and a subtraction: it is booked with its run, to the thread that began the run and with the time of the
-last plain one that was sampled. All others are booked by themselves, and so is the first of a run. A run is one
+at the clock and two additions: it is booked with its run, with the thread and the time of the last plain one
+that was sampled. All others are booked by themselves, and so is the first of a run. A run is one
 request, and grows only while they come quickly.
 """
 
@@ -24,22 +24,21 @@ _GROWTH: Final = 1.03
 
 
 class Meter:
-    """Of one operation. `left`, `sample_s` and `failed` are changed in place, by dwfs.errno_map."""
+    """Of one operation. `left`, `plain`, `sample` and `failed` are changed in place, by dwfs.errno_map."""
 
     def __init__(self, operation: str) -> None:
-        self.left = 0  # requests until the run is over; less than none where several were under way
-        self.sample_s = 0.0
+        self.left = 0  # requests that may yet begin in this run
+        self.plain = 0  # that are not booked yet
+        self.sample = 0, 0.0  # the thread and the seconds of one like them
         self.failed = 0
         self.operation: Final = operation
-        self._booked_to = 0  # what `left` would be without the plain ones
-        self._thread = 0  # that began the run, and
-        self._began = -math.inf  # when
+        self._began = -math.inf
         self._longest = 1  # that a run may be
         self._next_is_drawn = False  # the request behind the run; otherwise it has its chance yet
         self._counts = [0] * (len(SECONDS_BOUNDS) + 1)
         self._seconds = 0.0
 
-    def begin_run(self, thread: int, came: float) -> None:
+    def begin_run(self, came: float) -> None:
         """With the request in hand, which came then (-inf: nobody notes that, so each is timed by itself).
 
         The length is drawn, lest it keep step with programs that take turns.
@@ -48,17 +47,9 @@ class Meter:
         self._longest = min(_RUN_MAX, math.ceil(self._longest * _GROWTH)) if is_busy else max(1, self._longest // 2)
         TRACER.begin(is_drawn=self._next_is_drawn)
         self._end_run()
-        self._thread, self._began = thread, came
+        self._began = came
         most, undrawn = int(random.random() * self._longest), TRACER.undrawn()  # noqa: S311 - no secret
-        self._next_is_drawn = undrawn < most
-        if others := min(most, undrawn):
-            self.left = self._booked_to = 1 + others
-
-    def add(self, thread: int, seconds: float) -> None:
-        """Book a request by itself."""
-        self.left -= 1
-        self._booked_to -= 1
-        self._book(thread, 1, seconds)
+        self.left, self._next_is_drawn = min(most, undrawn), undrawn < most
 
     def read(self) -> OperationTimes:
         """As it is told; the run ends, and dwfs.lately knows who asked for it."""
@@ -66,12 +57,12 @@ class Meter:
         return OperationTimes(self.operation, tuple(self._counts), self._seconds, self.failed)
 
     def _end_run(self) -> None:
-        if plain := self._booked_to - self.left:
-            self._book(self._thread, plain, self.sample_s)
-        self.left = self._booked_to = 0
-        self._next_is_drawn = False
+        if self.plain:
+            self.book(*self.sample, self.plain)
+        self.left, self.plain, self._next_is_drawn = 0, 0, False
 
-    def _book(self, thread: int, count: int, each_s: float) -> None:
+    def book(self, thread: int, each_s: float, count: int = 1) -> None:
+        """Requests are over."""
         self._counts[bisect_left(SECONDS_BOUNDS, each_s)] += count
         self._seconds += count * each_s
         LATELY.asked(thread, count, count * each_s)

@@ -89,17 +89,25 @@ async def test_the_share_that_is_traced_is_the_one_that_was_asked_for(mount: _Mo
     assert traced == pytest.approx(50_000 * rate, abs=4 * (50_000 * rate * (1 - rate)) ** 0.5)
 
 
-@pytest.mark.parametrize("rate", [0.0, 1.0])
+@pytest.mark.parametrize("rate", [0.0, 0.1, 1.0])
 async def test_quick_requests_that_overlap_are_all_counted_and_ended(mount: _Mount, rate: float) -> None:
     """The end of one must not let another pass for plain, whose task would keep its trace for the next request."""
     mount.tracer.welcomed(TracingWanted(rate, 0.5), bytes(16))
-    for _ in range(200):
+    for _ in range(30):
         answer = trio.Event()
         async with trio.open_nursery() as nursery:
-            for _ in range(3):
+            for _ in range(31):
                 nursery.start_soon(mount.ask, 1e-6, 0, answer)
             await trio.testing.wait_all_tasks_blocked()
             await mount.ask(1e-6)
             answer.set()
-    assert sum(mount.meter.read().counts) == 800
-    assert len(mount.tracer.take(SPANS_MAX)) == 800 * rate
+    assert sum(mount.meter.read().counts) == 960
+    assert len(mount.tracer.take(SPANS_MAX)) == pytest.approx(960 * rate, abs=4 * (960 * rate * (1 - rate)) ** 0.5)
+
+
+async def test_a_program_whose_requests_are_not_plain_is_not_given_those_of_another(mount: _Mount) -> None:
+    """Though it begins half of the runs."""
+    for number in range(20_000):
+        await mount.ask((20e-6, 600e-6)[number % 2], number % 2)
+    mount.meter.read()
+    assert [one.operations for one in mount.lately.requesters()] == [10_000] * 2
