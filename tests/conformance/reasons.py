@@ -12,6 +12,8 @@ _BY_NAME: Final = "the suite lists the file systems that can, by name; ours is `
 _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
     (re.compile(pattern), why)
     for pattern, why in (
+        (r"FreeBSD|require (chflags|posix_fallocate|stat_st_birthtime)|nfsv4acls",
+         "the suite runs these files on BSD only (chflags, NFSv4 ACLs, mdconfig, birth times, posix_fallocate)"),
         (r"xfs_io (falloc|fpunch|fzero|fcollapse|finsert|funshare)|fallocate", f"fallocate: {_NO_HANDLER}"),
         (r"[Rr]eflink|Dedupe|CoW|exchange.?range", "FICLONE, FIDEDUPERANGE: FUSE has no request for them"),
         (r"fiemap|bmap", "FIEMAP: FUSE has no request for it in any version"),

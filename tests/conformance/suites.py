@@ -4,6 +4,7 @@ Rule: a suite's own verdict decides. What it did not run is counted and named, n
 """
 
 import re
+import shutil
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -23,6 +24,10 @@ _LTP_ELSEWHERE: Final[Mapping[str, str]] = {
 }
 _STRESSED_S_MAX: Final = 3600.0
 _TOLD_CHARACTERS: Final = 300
+_PJDFSTEST_EDITS: Final = (
+    ('echo "1..1"\n\techo "ok 1"', 'echo "1..0 # SKIP"'),  # it counts a file that does not run as an assertion passed
+    ("\t\tEXT4)", "\t\tEXT4|FUSE.DWFS)"),  # and knows by name which file systems stamp what is renamed
+)
 _FSX_WAYS: Final[Mapping[str, tuple[str, ...]]] = {
     "plain": (),
     "without mmap": ("-R", "-W"),
@@ -84,8 +89,16 @@ def _told(status: int, said: str) -> str:
 
 def run_pjdfstest(task: Task) -> Result:
     """Of FreeBSD, as ported: what POSIX says about each call, assertion by assertion. Needs root."""
-    tests = [task.folder / "tests" / name for name in task.only] or [task.folder / "tests"]
+    tree = task.scratch / "pjdfstest"
+    shutil.copytree(task.folder, tree, ignore=shutil.ignore_patterns(".git"))
+    library = (tree / "tests/misc.sh").read_text(encoding="utf-8")
+    for old, new in _PJDFSTEST_EDITS:
+        assert library.count(old) == 1, f"this pjdfstest is another than we know: {old!r} in tests/misc.sh"
+        library = library.replace(old, new)
+    (tree / "tests/misc.sh").write_text(library, encoding="utf-8")
+    tests = [tree / "tests" / name for name in task.only] or [tree / "tests"]
     status, said = outcome(["prove", "-r", *tests], task.place, _STRESSED_S_MAX)
+    skipped = [(name, _conditions(tree / "tests" / name)) for name in re.findall(r"/(\w+/\d+\.t) \.+ skipped", said)]
     counted = re.search(r"^Files=\d+, Tests=(\d+)", said, re.MULTILINE)
     failed = [
         (Path(name).as_posix(), wrong)
@@ -93,7 +106,13 @@ def run_pjdfstest(task: Task) -> Result:
     ]
     if status and not failed:
         failed = [("prove", _told(status, said))]
-    return Result("assertions", int(counted[1]) if counted else 0, tuple(failed))
+    return Result("assertions", int(counted[1]) if counted else 0, tuple(failed), tuple(skipped))
+
+
+def _conditions(script: Path) -> str:
+    """On which a file of pjdfstest runs."""
+    text = script.read_text(encoding="utf-8")
+    return "; ".join(re.findall(r"^(require .*|.*quick_exit|FreeBSD.*\))$", text, re.MULTILINE))
 
 
 def run_fsx(task: Task) -> Result:
@@ -214,7 +233,7 @@ def run_fio(task: Task) -> Result:
             "--size=64M",
         ]
         argv += [
-            "--bs=4k-256k",
+            "--bsrange=4k-256k",
             "--ioengine=psync",
             "--numjobs=2",
             "--verify=xxhash",
