@@ -187,7 +187,7 @@ class MountConnection:
                 self._slow += 1
                 self._held_bytes += brings(request)
         except DwError as failure:
-            self._answer(frame.correlation, failed(failure))
+            self._answer(frame.correlation, self._traces.failed(frame.correlation, failure))
         finally:
             if traced is not None:
                 self._traces.leave(traced)
@@ -221,10 +221,10 @@ class MountConnection:
 
     def _refuse_stale(self, waiting: "list[_Query]") -> None:
         self._end_waiting(waiting)
-        failure = failed(Unreachable("no leader of the cluster has answered; see `dwd node ls`"))
+        failure = Unreachable("no leader of the cluster has answered; see `dwd node ls`")
         in_turn, self._in_turn = self._in_turn, True
         for frame, _ in waiting:
-            self._answer(frame.correlation, failure)
+            self._answer(frame.correlation, self._traces.failed(frame.correlation, failure))
         self._end_answers(in_turn=in_turn)
 
     def _end_waiting(self, waiting: "list[_Query]") -> None:
@@ -409,7 +409,7 @@ class MountConnection:
                 if reply is not None:
                     self._answer(frame.correlation, reply)
             except DwError as failure:
-                self._answer(frame.correlation, failed(failure))
+                self._answer(frame.correlation, self._traces.failed(frame.correlation, failure))
             finally:
                 self._slow -= 1
                 self._held_bytes -= held_bytes

@@ -4,17 +4,22 @@ Rules: of each request its kind and when it came are kept until it is answered, 
 number for is none that failed.
 """
 
+import logging
 from collections.abc import Callable
 from contextvars import Token
 from time import perf_counter
 from typing import Final, TypeAlias
 
-from dwd.model.errors import NamespaceRefusal
-from dwd.model.trace import TRACE, Active, span_of
+from dwd.gateways.mount_queries import failed
+from dwd.model.errors import DwError, NamespaceRefusal
+from dwd.model.request_id import REQUEST_ID
+from dwd.model.trace import TRACE, Active, derived_context, span_of, trace_of
 from dwd.services.watch.tracing import Tracing
 from dwd.wire import messages as wire
 
 _Begun: TypeAlias = tuple[type[wire.Request], float, bytes, Active | None]  # when, and the span that asked
+
+log = logging.getLogger(__name__)
 
 
 class RequestTraces:
@@ -45,6 +50,18 @@ class RequestTraces:
     def leave(self, token: Token[Active | None]) -> None:
         """What is done from now on is not."""
         TRACE.reset(token)
+
+    def failed(self, correlation: int, failure: DwError) -> wire.Failed:
+        """What to answer. This log and the mount's tell of a failure under one id, which is that of its trace."""
+        reply = failed(failure)
+        if isinstance(failure, NamespaceRefusal):
+            return reply
+        active = self._begun[correlation][3] if correlation in self._begun else None
+        request = (active.trace if active else trace_of(derived_context(self._session(), correlation))).hex()
+        token = REQUEST_ID.set(request)
+        log.info("a request of a mount failed: %s", failure.code)
+        REQUEST_ID.reset(token)
+        return wire.Failed(reply.code, reply.number, f"{reply.message} [request {request}]")
 
     def answered(self, correlation: int, reply: wire.Reply | wire.EntryRows | wire.Push) -> None:
         """A request has its answer."""

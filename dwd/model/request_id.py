@@ -1,4 +1,4 @@
-"""Which request of an operator is being performed: what is logged meanwhile, in any task or thread, belongs to it."""
+"""Which request is being performed: what is logged meanwhile, in any task or thread, belongs to it."""
 
 from contextvars import ContextVar
 from typing import Final
