@@ -1,11 +1,7 @@
 """A cluster as a real Prometheus and a browser see it, also while nothing can be decided."""
 
-import json
 import os
-import re
-import shutil
 import signal
-import subprocess
 import time
 import urllib.error
 import urllib.parse
@@ -14,15 +10,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from dwd.wire.alerts import ALERTS
-from dwd.wire.dashboards import DASHBOARDS
 from tests.browser.chromium import open_browser
 from tests.browser.page import LIVE, address, violations
-from tests.cluster.machines import Cluster, Machine, free_port
+from tests.cluster.machines import Cluster, Machine
+from tests.cluster.prometheus import expressions, prometheus, series
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -56,66 +50,21 @@ def _quickest(machine: Machine) -> float:
     return min(_page(machine)[2] for _ in range(_TRIES))
 
 
-@contextmanager
-def _prometheus(machines: list[Machine], folder: Path) -> Iterator[str]:
-    """One that collects from them each second; its address."""
-    found = shutil.which("prometheus")
-    assert found is not None, "scripts/setup --tests installs it"
-    targets = [urllib.parse.urlsplit(machine.ask("status")["metrics"]).netloc for machine in machines]
-    config = {
-        "global": {"scrape_interval": "1s", "scrape_timeout": "1s"},
-        "scrape_configs": [{"job_name": "dwfs", "static_configs": [{"targets": targets}]}],
-    }
-    (folder / "prometheus.yml").write_text(json.dumps(config))  # which is YAML, too
-    address = f"127.0.0.1:{free_port()}"
-    command = [found, f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/tsdb"]
-    with (folder / "log").open("wb") as log:
-        process = subprocess.Popen([*command, f"--web.listen-address={address}"], stdout=log, stderr=log)
-    try:
-        yield f"http://{address}"
-    finally:
-        process.kill()
-        process.wait()
-
-
-def _ask(address: str, expression: str) -> list[Any]:
-    query = urllib.parse.urlencode({"query": expression})
-    try:
-        with urllib.request.urlopen(f"{address}/api/v1/query?{query}", timeout=10) as answer:
-            return list(json.load(answer)["data"]["result"])
-    except urllib.error.HTTPError as error:
-        if error.code == HTTPStatus.SERVICE_UNAVAILABLE:
-            return []  # it listens, and is starting
-        raise AssertionError(f"{expression}: {error.read().decode()}") from error
-    except urllib.error.URLError:
-        return []  # it is starting
-
-
-def _expressions() -> list[str]:
-    """All that we ship, without what is compared: what is well is no answer to a rule. Here is no other region."""
-    asked = [question.expression for one in DASHBOARDS for _, panels in one.rows for panel in panels
-             for question in panel.questions]  # fmt: skip
-    asked += [alert.expression for alert in ALERTS if not alert.expression.startswith("absent(")]
-    filled = (one.replace("$__rate_interval", "30s").replace('"$job"', '".*"').replace('"$instance"', '".*"')
-              for one in asked)  # fmt: skip
-    return list(dict.fromkeys(re.sub(r" [<>] [0-9.]+$", "", one) for one in filled if "dwfs_geo_" not in one))
-
-
 def test_every_expression_has_an_answer(watched: Cluster, tmp_path: Path) -> None:
     """Prometheus collects from three nodes under load, and each panel and each rule has something to show."""
     machines = watched.machines
     mounted = machines[0].mount()
-    waiting = _expressions()
-    with _prometheus(machines, tmp_path) as address:
+    waiting = expressions(of_regions=False)
+    with prometheus(machines, tmp_path) as address:
         deadline = time.monotonic() + _SCRAPES_S
         number = 0
         while waiting and time.monotonic() < deadline:
             number += 1
             (mounted / f"file{number}").write_bytes(b"x" * 100_000)
             (mounted / f"file{number}").read_bytes()
-            waiting = [expression for expression in waiting if not _ask(address, expression)]
+            waiting = [expression for expression in waiting if not series(address, expression)]
         assert waiting == []
-        assert len(_ask(address, "up{job='dwfs'} == 1")) == 3
+        assert len(series(address, "up{job='dwfs'} == 1")) == 3
     machines[0].unmount()
 
 

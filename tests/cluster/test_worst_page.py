@@ -62,6 +62,7 @@ def test_a_page_when_all_is_wrong(cluster: tuple[Cluster, Path]) -> None:
     fault.write_text("hang")
     stuck = threading.Thread(target=lambda: last.ask("scrub start", check=False))
     stuck.start()
+    wait_until(fault.with_suffix(".met").exists, "a read hangs", 60)
     other.kill()
     wait_until(lambda: 'code="DWFS_NO_LEADER"} 1.0' in _page(last), "nobody leads", 60)
     took = sorted(_seconds(last) for _ in range(_TRIES))

@@ -2,7 +2,7 @@
 
 `python -m tests.mount.bad_disk FOLDER MOUNTPOINT FAULT` serves until it is unmounted. The file FAULT, looked at when a
 file is used, says how bad it is: absent, not at all; "slow": each read takes 200 ms; "eio": the reads of shards fail;
-"hang": each of them takes 30 s, or until that is over; "slow writes": each write takes 200 ms.
+"hang": each of them takes 30 s, or until that is over, and makes FAULT.met; "slow writes": each write takes 200 ms.
 Nothing is cached by the kernel, so every read of the daemon is one here.
 """
 
@@ -161,6 +161,7 @@ class BadDisk(pyfuse3.Operations):
         return os.pread(fh, size, off)
 
     async def _hang(self) -> None:
+        self._fault.with_suffix(".met").touch()
         with trio.move_on_after(_HANGS_S):
             while self._fault.exists():  # noqa: ASYNC110  a file of another process sets no event
                 await trio.sleep(_LOOK_S)
