@@ -94,6 +94,7 @@ class ExtentEdit:
                 removed += self._cut_one(number, offset, extent, start, end)
             if len(page) < _PAGE_ROWS:
                 break
+            start = page[-1][0] + 1  # a store walks over what was removed until it is flushed
         return removed
 
     def _cut_one(self, number: InodeNumber, offset: int, extent: Extent, start: int, end: int) -> int:
