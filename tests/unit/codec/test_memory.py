@@ -85,7 +85,7 @@ assert keep_freed_memory()
 kept = []
 for _ in range(40):
     piece = bytearray(1 << 20)
-    kept.append(bytes(1000))
+    kept.append(bytearray(1 << 20))  # a small one would fit in a hole that the imports have left
     kept.append(piece)
 before = resident()
 del piece, kept[1::2]
