@@ -1,7 +1,7 @@
 """What this process traces of the kernel's requests: one process is one mount, so there is one tracer.
 
 Rules: an operation that calls the daemon keeps which calls it made and how long they took, in a list that nobody looks
-at if it was neither drawn nor slow nor failed; one that calls nobody costs a subtraction (docs/PERFORMANCE.md).
+at if it was neither drawn nor slow nor failed; one that calls nobody mostly never comes here (ADR 19).
 An operation that is drawn says so in its calls; one that turns out slow or failed gets its spans from what
 was kept, under the ids that the daemon computes as well (dwd.model.trace) for its longest call.
 """
