@@ -25,6 +25,7 @@ _SHOWN_MAX: Final = 5
 _TOLD_S: Final = 0.0005  # of a cause
 _DATA: Final = frozenset({"", ROOM, "Read", "Store"})  # what a slow brick can hold up
 _STANDS_OUT: Final = 2.0  # times the next one: a brick that alone fills the write buffer
+_TURNS_S: Final = 0.1  # that a thread may wait for a core, and for the interpreter, around one call of a disk
 _EXPLAINING: Final[tuple[Awaited, ...]] = ("brick", "log", "region", "node", "recall")
 # recall is the last: who gives up its caches sends what is dirty, and waits for the others
 
@@ -144,7 +145,7 @@ def _shares(evidence: Evidence, look: Look, chosen: _Chosen) -> dict[Cause, floa
     late = Spans(_recent(look.late, evidence.since))
     starved = Spans(_recent(look.starved, evidence.since))
     away = Spans(_recent(look.away, evidence.since))
-    delays = {place: _delayed(evidence.delays, place) for place in _EXPLAINING}
+    delays = {place: _delayed(evidence.delays, place, starved) for place in _EXPLAINING}
     spent["queue"] = _spend(spent, "cpu", late, starved).seconds
     spent["directory"] = sum(one.quick for one in chosen.listings)
     large = {one.number for one in chosen.listings}
@@ -182,8 +183,13 @@ def _one_brick_stands_out(delays: Iterable[Delay]) -> bool:
     return len(worst) == 1 or (len(worst) > 1 and worst[0] >= _STANDS_OUT * worst[1])
 
 
-def _delayed(delays: Iterable[Delay], place: Awaited) -> Spans:
-    return Spans((one.ended - one.seconds, one.ended) for one in delays if one.place == place)
+def _delayed(delays: Iterable[Delay], place: Awaited, starved: Spans) -> Spans:
+    """Disks are timed by threads of the daemon: while there is no core for it, only a long time is theirs."""
+    spans = [(one.ended - one.seconds, one.ended) for one in delays if one.place == place]
+    if place not in {"brick", "log"}:
+        return Spans(spans)
+    long = Spans((began, ended) for began, ended in spans if ended - began >= _TURNS_S)
+    return Spans(spans).without(starved.without(long))
 
 
 def _spend(spent: dict[Cause, float], cause: Cause, left: Spans, explained: Spans) -> Spans:

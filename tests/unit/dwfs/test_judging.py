@@ -118,6 +118,16 @@ def test_nothing_counts_twice() -> None:
     }
 
 
+@pytest.mark.parametrize("place", ["log", "brick"])
+def test_a_disk_is_not_blamed_for_the_core_that_its_thread_waited_for(place: Place) -> None:
+    """Calls of 10 ms are the disk's fault if there were cores; one of a second is in any case."""
+    short = tuple(delay(place, "1", 900 + step / 100, 900 + (step + 1) / 100) for step in range(100))
+    busy = msgspec.structs.replace(waiting("Store"), starved=(Stretch(890.0, 910.0),))
+    assert judge(Evidence(700.0, busy, delays=short)).cause == "cpu"
+    assert judge(Evidence(700.0, waiting("Store"), delays=short)).cause == place
+    assert judge(Evidence(700.0, busy, delays=(delay(place, "1"),))).cause == place
+
+
 def test_slow_pieces_of_a_large_listing_belong_to_it() -> None:
     """But for what explains them: a node that is far is slow for any directory."""
     page = msgspec.structs.replace(operation(Stretch(900.0, 900.4, "ReadDirectory"), number=42), operation="readdir")
