@@ -98,7 +98,7 @@ def _asker_of(handler: _Handler[_Parameters, _Result]) -> Callable[[_Arguments],
     if "ctx" in names:
         return lambda args: cast("pyfuse3.RequestContext", args[-1]).pid
     if "fh" in names:
-        return lambda args: LATELY.handles.openers.get(cast("int", args[1]), 0)
+        return lambda args: LATELY.handles.opener(cast("int", args[1]))
     return lambda _: 0
 
 

@@ -71,7 +71,7 @@ class Handles:
 
     def __init__(self) -> None:
         self._next = 1
-        self.openers: dict[int, int] = {}  # of files and directories alike: every request by a handle asks for it
+        self._closed: tuple[int, int] = (0, 0)  # the last handle that was, and who had opened it
         self._kept = KeptPages()
         self._files: dict[int, FileHandle] = {}
         self._directories: dict[int, DirectoryHandle] = {}
@@ -107,7 +107,7 @@ class Handles:
     def close_file(self, fh: int) -> FileHandle:
         """Remove an open file."""
         handle = self._files.pop(fh)
-        del self.openers[fh]
+        self._closed = fh, handle.opener
         shared = self._open[handle.number]
         shared.handles -= 1
         shared.writers -= handle.writes
@@ -140,12 +140,17 @@ class Handles:
 
     def close_directory(self, fh: int) -> DirectoryHandle:
         """Remove an open directory."""
-        del self.openers[fh]
-        return self._directories.pop(fh)
+        handle = self._directories.pop(fh)
+        self._closed = fh, handle.opener
+        return handle
 
     def opener(self, fh: int) -> int:
-        """Who opened a file or directory; 0: not known."""
-        return self.openers.get(fh, 0)
+        """Who opened a file or directory, also the one that has just been closed; 0: not known."""
+        handle = self._files.get(fh) or self._directories.get(fh)
+        if handle is not None:
+            return handle.opener
+        closed, opener = self._closed
+        return opener if fh == closed else 0
 
     def number_of(self, fh: int) -> int:
         """The inode of a file or directory that is open; 0: it is not any more."""
@@ -191,5 +196,4 @@ class Handles:
         fh = self._next
         self._next += 1
         table[fh] = handle
-        self.openers[fh] = handle.opener
         return fh

@@ -27,15 +27,16 @@ _PROCESS: Final = re.compile(r"^Tgid:\t(\d+)$", re.MULTILINE)
 class Opened(Protocol):
     """What is known of file handles: dwfs.handles."""
 
-    openers: dict[int, int]  # the thread that opened each; 0: not known
+    def opener(self, fh: int) -> int:
+        """The thread that opened it; 0: not known."""
 
     def number_of(self, fh: int) -> int:
         """The inode; 0: it is not open."""
 
 
 class _Nothing:
-    def __init__(self) -> None:
-        self.openers: dict[int, int] = {}
+    def opener(self, _: int) -> int:
+        return 0
 
     def number_of(self, _: int) -> int:
         return 0

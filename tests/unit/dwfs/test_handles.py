@@ -84,10 +84,12 @@ def test_directories_are_found_by_inode() -> None:
 
 
 def test_who_opened_it() -> None:
-    """Files and directories alike; of what is closed, or was never open, nobody."""
+    """Files and directories alike; a release is booked when it is over, so the last that was closed is known yet."""
     handles = Handles()
     file = handles.open_file(ONE, os.O_RDWR, durable=False, opener=12)
     folder = handles.open_directory(ONE, 13)
     assert [handles.opener(fh) for fh in (file, folder, 99)] == [12, 13, 0]
     handles.close_file(file)
-    assert handles.opener(file) == 0
+    assert handles.opener(file) == 12
+    handles.close_directory(folder)
+    assert [handles.opener(fh) for fh in (file, folder)] == [0, 13]
