@@ -16,10 +16,8 @@ TIMEOUT_DEFAULT_S: Final = 30.0
 _TIMEOUT_MAX_S: Final = 3600.0
 _SUBTYPE: Final = "dwfs"
 _FOR_THE_KERNEL: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec", "dirsync"})
-_DEFAULTS: Final = frozenset(  # so it is anyway
-    {"rw", "async", "defaults", "default_permissions", "relatime", "nodiratime"}
-)
-_SWITCHES: Final = ("ro", "noatime", "strictatime", "allow_other", "sync")
+_DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime"})  # so it is anyway
+_SWITCHES: Final = ("ro", "rw", "noatime", "relatime", "strictatime", "allow_other", "sync", "async")
 SOCKET_NAME: Final = "mount.sock"  # in the data folder
 DATA_VARIABLE: Final = "DWFS_DATA"
 
@@ -81,7 +79,7 @@ def default_data() -> Path:
 
 
 def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
-    """Read the words of -o. A mount by root is for every user, as any file system's.
+    """Read the words of -o; of two that contradict each other the later holds. A mount by root is for every user.
 
     Raises:
         BadConfig: a word is unknown, or its value cannot be used.
@@ -115,16 +113,14 @@ def _with_option(options: MountOptions, word: str) -> MountOptions:
 
 def _switched(options: MountOptions, word: str) -> MountOptions | None:
     match word:
-        case "ro":
-            return attrs.evolve(options, read_only=True)
-        case "noatime":
-            return attrs.evolve(options, atime=False, strict_atime=False)
-        case "strictatime":
-            return attrs.evolve(options, atime=True, strict_atime=True)
+        case "ro" | "rw":
+            return attrs.evolve(options, read_only=word == "ro")
+        case "noatime" | "relatime" | "strictatime":
+            return attrs.evolve(options, atime=word != "noatime", strict_atime=word == "strictatime")
         case "allow_other":
             return attrs.evolve(options, allow_other=True)
-        case "sync":
-            return attrs.evolve(options, sync=True)
+        case "sync" | "async":
+            return attrs.evolve(options, sync=word == "sync")
         case _:
             return None
 

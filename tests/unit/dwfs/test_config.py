@@ -25,6 +25,12 @@ def test_the_last_word_on_access_times_counts() -> None:
     assert (never.atime, never.strict_atime) == (False, False)
 
 
+def test_a_later_word_takes_an_earlier_one_back() -> None:
+    """As with mount(8)."""
+    words = ["ro", "sync", "noatime", "rw", "async", "relatime"]
+    assert parse_options(words, is_root=False) == parse_options([], is_root=False)
+
+
 @pytest.mark.parametrize("word", ["nonsense", "timeout=0", "timeout=x", "timeout", "fsname=", "ro=1"])
 def test_what_is_not_understood_is_refused(word: str) -> None:
     """An option is never dropped silently; the message names it."""
