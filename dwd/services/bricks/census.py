@@ -11,9 +11,10 @@ from typing import Final
 
 import trio
 
-from dwd.model.errors import BrickFault
+from dwd.model.errors import BrickFault, DwError
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.ports import Brick
+from dwd.services.timing.allowance import allowing
 
 _PIECE: Final = 512  # shards listed in one turn of a worker thread
 _PIECE_S_MAX: Final = 30.0  # a disk that works takes less
@@ -33,9 +34,13 @@ async def shards_on(brick: Brick) -> AsyncGenerator[list[tuple[SegmentId, ShardI
 async def _piece_of(
     brick: Brick, listing: Iterator[tuple[SegmentId, ShardIndex]]
 ) -> list[tuple[SegmentId, ShardIndex]]:
-    with trio.move_on_after(_PIECE_S_MAX):
-        return await trio.to_thread.run_sync(lambda: list(islice(listing, _PIECE)), abandon_on_cancel=True)
-    raise BrickFault(f"brick {brick.id} has not listed its shards for {_PIECE_S_MAX:.0f} s")
+    fault: DwError = BrickFault(f"brick {brick.id} has not listed its shards for {_PIECE_S_MAX:.0f} s")
+    async with allowing(_PIECE_S_MAX):
+        try:
+            return await trio.to_thread.run_sync(lambda: list(islice(listing, _PIECE)), abandon_on_cancel=True)
+        except DwError as error:  # raised in here, it would be in a group
+            fault = error
+    raise fault
 
 
 class Census:

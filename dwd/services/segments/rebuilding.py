@@ -22,6 +22,7 @@ from dwd.services.segments.rebuild_batch import QuickRebuild, Rebuild, RebuildBa
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.segments.segment_reading import SegmentReader, lost
 from dwd.services.segments.shard_making import ShardMaking, Source, shard_image
+from dwd.services.timing.allowance import allowing
 
 _QUICK_S_MAX: Final = 5.0  # for a batch, one brick after the other; then what is left goes alone, side by side
 _WRITE_S_MAX: Final = 60.0  # of all shards of one segment; nobody waits for it but background work
@@ -158,10 +159,9 @@ class Rebuilder:
 
         done = False
         try:
-            with trio.move_on_after(_WRITE_S_MAX):
-                async with trio.open_nursery() as nursery:
-                    for index, image in images.items():
-                        nursery.start_soon(write_one, index, image)
+            async with allowing(_WRITE_S_MAX), trio.open_nursery() as nursery:
+                for index, image in images.items():
+                    nursery.start_soon(write_one, index, image)
             problems += [write.failure for write in writes if write.failure is not None]
             done = sum(write.stored for write in writes) == len(images)
         finally:
