@@ -26,10 +26,10 @@ from dwd.adapters.program_words import program_places, program_words
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.config import CONFIG_NAME, ServeOptions, program_version, read_config, with_config
 from dwd.model.errors import BadConfig, DwError, StoreFailed
+from dwd.model.shown import read_name, shown_name
 from dwd.model.units import MIB
 from dwd.wire.admin import ADMIN_PROTOCOL, Failed, Progress
 from dwd.wire.redaction import Json, Redactor
-from dwd.wire.shown import read_name, shown_name
 from dwd.wire.verb import AnyVerb
 from dwd.wire.verbs import STATISTICS, STATUS, VERSION, VOLUME_SHOW
 from dwd.wire.verbs_bricks import BRICK_LS

@@ -32,12 +32,12 @@ from dwd.gateways.terminal import (
     report_json,
 )
 from dwd.model.errors import DwError, NotPermitted, Unreachable
+from dwd.model.shown import read_name, shown_name
 from dwd.printing import BUG, FAULT, end_with_bug, failure_json, run_command, written
 from dwd.wire.admin import ADMIN_PROTOCOL, Failed, Progress, failed
 from dwd.wire.reports import ConfigReport, Report, StartReport, StatusReport, StopReport, VersionReport
 from dwd.wire.reports_cluster import TokenReport
 from dwd.wire.reports_overview import UiReport
-from dwd.wire.shown import read_name, shown_name
 from dwd.wire.verb import AnyVerb, PathKind, Request
 from dwd.wire.verbs import CONFIG_CHECK, FSCK, STATUS, STOP, VERBS, VERSION, FsckRequest, StatusRequest
 from dwd.wire.verbs_cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, JoinCommand

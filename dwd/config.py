@@ -19,13 +19,13 @@ from dwd.model.errors import BadConfig
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.protection import parse_protection
 from dwd.model.region import LagTarget
+from dwd.model.shown import shown_name
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.model.tiers import Availability, Policy, Tier, choose_policy, parse_availability, parse_tier
 from dwd.model.topology import Level
 from dwd.model.units import MIB
 from dwd.wire.messages import TracingWanted
 from dwd.wire.otlp import parse_endpoint
-from dwd.wire.shown import shown_name
 
 CONFIG_NAME: Final = "dwd.toml"
 CONFIG_BYTES_MAX: Final = 1 << 20  # refuse

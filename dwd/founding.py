@@ -29,10 +29,10 @@ from dwd.config import ServeOptions
 from dwd.model.cluster import Address, Labels, check_node_name, parse_address
 from dwd.model.errors import BadConfig, NothingToDo, VolumeMismatch
 from dwd.model.ids import BrickId, brick_range
+from dwd.model.shown import shown_name
 from dwd.model.tiers import Policy
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
 from dwd.wire.reports_cluster import InitReport, JoinReport
-from dwd.wire.shown import shown_name
 from dwd.wire.verbs_cluster import InitRequest, JoinCommand
 from dwd.wire.verbs_metrics import MetricsCertificateReport
 

@@ -18,7 +18,7 @@ import attrs
 import msgspec
 
 from dwd.model.request_id import REQUEST_ID
-from dwd.wire.shown import shown_text
+from dwd.model.shown import shown_text
 
 LogFormat: TypeAlias = Literal["console", "json"]
 FIELDS: Final = "fields"  # of a record: what is said in JSON besides the sentence, by name

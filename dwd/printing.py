@@ -15,9 +15,9 @@ from typing import Final
 import msgspec
 
 from dwd.model.errors import DwError, Fault
+from dwd.model.shown import shown_text
 from dwd.wire.admin import Failed, failed
 from dwd.wire.remedies import REMEDIES
-from dwd.wire.shown import shown_text
 
 FAULT: Final = 4
 BUG: Final = 70  # EX_SOFTWARE of sysexits.h

@@ -11,6 +11,7 @@ from dwd.config import program_version
 from dwd.gateways.admin import Served, ShowProgress, serve_verb
 from dwd.model.errors import NotServed, Refusal
 from dwd.model.ids import BrickId
+from dwd.model.shown import read_name
 from dwd.model.units import NS_PER_S
 from dwd.services.timing.delays import DELAYS
 from dwd.services.upkeep.brick_operations import BrickOperations
@@ -37,7 +38,6 @@ from dwd.wire.reports_delays import DelaysReport
 from dwd.wire.reports_health import HealthDetailReport, HealthReport, MuteReport
 from dwd.wire.reports_overview import OverviewReport, UiReport
 from dwd.wire.reports_protection import DrainRow, HealReport, ProtectReport, ScrubReport, WhatIfReport, WhereReport
-from dwd.wire.shown import read_name
 
 
 @attrs.frozen

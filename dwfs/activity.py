@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from dwd.model.shown import shown_text
 from dwd.model.units import MIB
-from dwd.wire.shown import shown_text
 from dwfs.slowness import Look
 
 _ROWS_MAX = 10  # of operations, and of processes

@@ -22,8 +22,8 @@ from dwd.codec.memory import GIVE_BACK_S, give_back_freed_memory
 from dwd.model.errors import DwError, Fault
 from dwd.model.ids import SessionId
 from dwd.model.limits import LABEL_CHARACTERS_MAX
+from dwd.model.shown import shown_name
 from dwd.wire.messages import Barrier, Goodbye, Welcome
-from dwd.wire.shown import shown_name
 from dwfs import polling, unmasking
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty

@@ -18,6 +18,7 @@ import msgspec
 
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.model.errors import BadRequest, DwError, Fault, NotPermitted
+from dwd.model.shown import shown_name
 from dwd.model.units import KIB, MIB
 from dwd.wire.admin import (
     ANSWER_BYTES_MAX,
@@ -30,7 +31,6 @@ from dwd.wire.admin import (
     encode_call,
 )
 from dwd.wire.reports_delays import DelaysReport
-from dwd.wire.shown import shown_name
 from dwd.wire.verbs_overview import DELAYS, DelaysRequest
 from dwfs.judging import Evidence
 from dwfs.mounts import TYPES, MountPoint, NotMounted, list_mounts

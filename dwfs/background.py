@@ -15,6 +15,7 @@ from typing import IO, Final
 import msgspec
 
 from dwd.model.errors import BadConfig, DwError, Fault
+from dwd.model.shown import shown_text
 from dwd.model.units import MIB
 from dwfs.embedded import environment
 from dwfs.foreground import Started
@@ -33,8 +34,9 @@ class MountFailed(Fault):
 
     code = "mount-failed"
 
-    def __init__(self, message: str, code: str = "mount-failed", *, fault: bool = True) -> None:
-        super().__init__(message)
+    def __init__(self, message: str, code: str = "mount-failed", *, fault: bool = True, quoted: str = "") -> None:
+        """`quoted`: lines of a log. Only they are lines of their own: a path in the message can forge none."""
+        super().__init__("\n  | ".join(map(shown_text, [message, *filter(None, quoted.split("\n"))])))
         self.reported = code
         self.fault = fault
 
@@ -103,7 +105,7 @@ def _wait(pipe: IO[bytes], process: "subprocess.Popen[bytes]", log: Path, log_st
     if not ready:
         raise MountFailed(f"the mount process {process.pid} is not ready after {_START_S_MAX:.0f} s; see {log}")
     code = process.wait(max(1.0, deadline - time.monotonic()))
-    raise MountFailed(f"the mount process ended with {code}; {log} ends with:\n{_tail(log, log_start)}")
+    raise MountFailed(f"the mount process ended with {code}; {log} ends with:", quoted=_tail(log, log_start))
 
 
 def _tail(log: Path, start: int) -> str:

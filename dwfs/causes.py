@@ -5,9 +5,9 @@ from typing import Final, Literal, TypeAlias
 
 import attrs
 
+from dwd.model.shown import shown_text
 from dwd.model.units import MIB
 from dwd.wire.reports_delays import Delay, Place
-from dwd.wire.shown import shown_text
 from dwfs.slowness import Listing
 from dwfs.spans import Span, Spans
 

@@ -20,10 +20,10 @@ import msgspec
 from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.protection import parse_protection
+from dwd.model.shown import shown_name, shown_text
 from dwd.printing import FAULT, end_with_bug, failure_json, run_command, written
 from dwd.wire.admin import Failed
 from dwd.wire.remedies import REMEDIES
-from dwd.wire.shown import shown_name, shown_text
 from dwfs.asking import mounts_of
 from dwfs.background import MountFailed, is_fault, mount_in_background
 from dwfs.config import VolumeOptions, default_data, parse_options
@@ -244,7 +244,7 @@ def _show(report: msgspec.Struct, text: str, *, as_json: bool) -> None:
 def _show_error(error: DwError, *, as_json: bool) -> int:
     code = error.reported if isinstance(error, MountFailed) else error.code
     fault, lines = is_fault(error), str(error)
-    text = "\n".join(map(shown_text, lines.split("\n"))) if isinstance(error, MountFailed) else shown_text(lines)
+    text = lines if isinstance(error, MountFailed) else shown_text(lines)
     if as_json:
         with written():
             print(failure_json(Failed(code, text, REMEDIES.get(code, ""), fault)))

@@ -14,8 +14,8 @@ from dwd.codec.memory import keep_freed_memory
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.log_lines import LogFormat, start_logging
 from dwd.model.errors import DwError, Refusal
+from dwd.model.shown import shown_text
 from dwd.model.units import MIB
-from dwd.wire.shown import shown_text
 from dwfs import app
 from dwfs.config import MountOptions, VolumeOptions
 from dwfs.mounts import claim, hold_lock

@@ -13,8 +13,8 @@ from typing import Final, Literal
 import attrs
 import msgspec
 
+from dwd.model.shown import shown_name, shown_text
 from dwd.wire.reports_delays import Delay
-from dwd.wire.shown import shown_name, shown_text
 from dwfs.causes import TEXTS, Awaited, Cause, Facts, seconds_shown
 from dwfs.slowness import ROOM, Listing, Look, Slow, Stretch
 from dwfs.spans import Span, Spans
@@ -56,7 +56,7 @@ class Example(msgspec.Struct, frozen=True):
     ago: float
     pid: int
     program: str
-    name: str  # as dwd.wire.shown writes it; empty: the operation named none
+    name: str  # as dwd.model.shown writes it; empty: the operation named none
     inode: int
     lasts: bool
 

@@ -16,7 +16,7 @@ from dwd.codec.page import PAGE_BYTES
 from dwd.codec.superblock import Superblock, decode_superblock, encode_superblock
 from dwd.model.errors import BrickFault, FormatTooNew, NoSpace, VolumeMismatch
 from dwd.model.ids import BrickId, VolumeId
-from dwd.wire.shown import shown_name
+from dwd.model.shown import shown_name
 
 SHARDS: Final = "shards"
 SHARD_FOLDERS: Final = 256

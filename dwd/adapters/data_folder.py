@@ -31,8 +31,8 @@ from dwd.adapters.durable_files import make_directories, read_small, replace_fil
 from dwd.codec.mirror_set import MirrorSet, encode_mirror_set
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_identity
 from dwd.model.errors import CorruptIdentity, DataBusy, FormatTooNew, StoreFailed, VolumeMismatch
+from dwd.model.shown import shown_name
 from dwd.ports import BrickSpace
-from dwd.wire.shown import shown_name
 
 ADMIN_SOCKET: Final = "dwd.sock"
 MOUNT_SOCKET: Final = "mount.sock"

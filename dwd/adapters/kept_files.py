@@ -14,7 +14,7 @@ from typing import Final
 
 from dwd.adapters.durable_files import make_directories, sync_directory, sync_file
 from dwd.model.errors import StoreFailed
-from dwd.wire.shown import shown_name
+from dwd.model.shown import shown_name
 
 FOLDER: Final = "unshipped"
 _NEW: Final = ".new"

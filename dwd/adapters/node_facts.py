@@ -17,9 +17,9 @@ from dwd.adapters.cluster_folder import CLUSTER, ClusterFolder
 from dwd.adapters.data_folder import read_identity
 from dwd.adapters.durable_files import read_small
 from dwd.model.errors import DwError
+from dwd.model.shown import shown_name
 from dwd.model.units import MIB, NS_PER_S
 from dwd.wire.redaction import Json
-from dwd.wire.shown import shown_name
 
 LOG_BYTES: Final = MIB  # of the end of each log
 LOGS: Final = ("dwd.log", "dwfs.log")

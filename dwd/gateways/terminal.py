@@ -17,10 +17,10 @@ from rich.progress import Progress as Bar
 from rich.table import Table
 from rich.text import Text
 
+from dwd.model.shown import shown_text
 from dwd.model.units import KIB
 from dwd.wire.admin import Failed, Progress
 from dwd.wire.reports import Report
-from dwd.wire.shown import shown_text
 
 _PIPE_COLUMNS: Final = 100_000  # no line of a pipe is folded
 _LINES_MAX: Final = 2  # of a row of a table on a terminal

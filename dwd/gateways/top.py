@@ -1,7 +1,7 @@
 """`dwd top`: what the page of a node shows, on a terminal: once, or as it changes until somebody types q.
 
 Rules: as wide and as high as the terminal is; what is wrong comes first, and what does not fit is counted. Names are
-shown escaped (dwd.wire.shown), never as markup.
+shown escaped (dwd.model.shown), never as markup.
 """
 
 import select
@@ -19,10 +19,10 @@ from rich.table import Table
 from rich.text import Text
 
 from dwd.gateways.terminal import shown_bytes, shown_duration
+from dwd.model.shown import shown_text
 from dwd.wire.admin import Failed
 from dwd.wire.reports import BrickStatus
 from dwd.wire.reports_overview import Gaps, OverviewReport, Samples
-from dwd.wire.shown import shown_text
 
 _EVERY_S: Final = 1.0
 _STYLES: Final = {"ok": "green", "info": "", "warning": "yellow", "error": "bold red"}

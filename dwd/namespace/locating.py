@@ -16,6 +16,7 @@ from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.segment import Segment
+from dwd.model.shown import shown_name
 from dwd.namespace import keys, records
 from dwd.namespace.queries import lookup
 from dwd.namespace.repacking import living_in
@@ -43,7 +44,7 @@ class Exposure:
 
 
 def _shown(name: bytes) -> str:
-    return repr(name.decode(errors="replace"))
+    return f"'{shown_name(name)}'"
 
 
 def resolve(state: State, path: bytes) -> Inode:

@@ -13,10 +13,10 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest, DwError, Fault, Refusal
 from dwd.model.limits import FRAME_BODY_BYTES_MAX
+from dwd.model.shown import shown_text
 from dwd.model.units import KIB
 from dwd.wire.remedies import REMEDIES
 from dwd.wire.reports import Report
-from dwd.wire.shown import shown_text
 from dwd.wire.verb import AnyVerb, AuditClass, Request, Verb
 
 ADMIN_PROTOCOL: Final = 1

@@ -27,7 +27,7 @@ class Parameter:
     positional: bool
     many: bool
     choices: tuple[str, ...]  # empty: any
-    path: PathKind | None = None  # its text is a path, as dwd.wire.shown writes it
+    path: PathKind | None = None  # its text is a path, as dwd.model.shown writes it
 
     @property
     def option(self) -> str:

@@ -2,7 +2,7 @@
 
 These are objects and not arrays, unlike everything else that we encode: `--json` and REST print
 them as they are. Fields are only ever added. Every text that holds a file name was made by
-dwd.wire.shown.shown_name; a field's unit says how a person is shown its number.
+dwd.model.shown.shown_name; a field's unit says how a person is shown its number.
 """
 
 from typing import Annotated, Final, Literal, TypeAlias

@@ -1,7 +1,7 @@
 """What a verb is: a request, a report, who may ask, and what the audit log calls it.
 
 Rules: a request's fields are the options of the command line: each has a description, and argument() instead of
-option() makes it positional. Text that is a file name is as dwd.wire.shown writes it.
+option() makes it positional. Text that is a file name is as dwd.model.shown writes it.
 """
 
 import enum

@@ -17,7 +17,7 @@ from typing import Final
 import pytest
 
 from dwd import cli
-from dwd.wire.shown import shown_name
+from dwd.model.shown import shown_name
 from tests.mount.volume import Mount, Volume, dwfs
 
 pytestmark = pytest.mark.mount
@@ -50,6 +50,8 @@ def nasty() -> Iterator[Volume]:
 def _harmless(text: str) -> str:
     bad = sorted({repr(char) for char in text if not (char.isprintable() or char == "\n")})
     assert not bad, f"{bad} in {text!r}"
+    assert "\n<b>" not in text, "a name has begun a line of its own"
+    assert "p\u0430y" not in text, "a name passes for another"
     return text
 
 

@@ -36,13 +36,13 @@ from dwd.codec import (
     wal_frame,
 )
 from dwd.gateways import arguments
-from dwd.model import cluster, duration, errors, protection, tiers, topology
+from dwd.model import cluster, duration, errors, protection, shown, tiers, topology
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
 from dwd.namespace import acl, commands, outcomes
 from dwd.raft import configuration, record
-from dwd.wire import admin, brick_messages, messages, otlp, peer_messages, region_messages, shown
+from dwd.wire import admin, brick_messages, messages, otlp, peer_messages, region_messages
 from dwd.wire.verbs import VERBS
 from dwfs import config as mount_config
 from tests.properties.decoder import NATURAL, Decoder
@@ -361,7 +361,7 @@ def _texts() -> list[Decoder]:
         ),
         Decoder(
             "shown name", _text(shown.read_name), (), (rb"a\x1b\\\u202e\U000e0001", b"plain"),
-            ("dwd.wire.shown.read_name",), WORDS,
+            ("dwd.model.shown.read_name",), WORDS,
         ),
         Decoder(
             "settings file", _config, bad, _SETTINGS, ("dwd.config.read_config", "dwd.config.with_config"), WORDS,

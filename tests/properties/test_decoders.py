@@ -19,7 +19,7 @@ ROOT: Final = Path(__file__).parents[2]
 _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", "b64decode", "fromhex", "convert"}
 _NAMED: Final = ("decode_", "parse_", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
-    "dwd.wire.shown._meant": "a part of read_name",
+    "dwd.model.shown._meant": "a part of read_name",
     "dwd.gateways.http._Connection._page": "what h11 has parsed: tests/unit/gateways/test_http.py",
     "dwd.codec.join_token.encode_token": "bytes of our own encoder, into text",
     "dwd.adapters.metrics_tls.MetricsTls._made": "a certificate that was made just now",

@@ -11,10 +11,10 @@ from dwd import cli
 from dwd.adapters import mounted_paths
 from dwd.gateways.admin import ShowProgress, serve_verb
 from dwd.model.errors import NamespaceRefusal
+from dwd.model.shown import shown_name
 from dwd.wire.reports import LogStatus, MountStatus, SegmentsStatus, SpaceStatus, StatusReport
 from dwd.wire.reports_bricks import BrickReport
 from dwd.wire.reports_protection import WhereReport
-from dwd.wire.shown import shown_name
 from dwd.wire.verb import Request
 from dwd.wire.verbs import STATUS, StatusRequest
 from dwd.wire.verbs_bricks import BRICK_ADD, BRICK_REMOVE, BrickAddRequest, BrickRemoveRequest

@@ -20,6 +20,7 @@ from dwd.model.errors import BadRequest, NamespaceRefusal, Overloaded, VolumeMis
 from dwd.model.ids import InodeNumber, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
 from dwd.model.region import GeoLevel, RealmMode
+from dwd.model.shown import shown_text
 from dwd.namespace import region_rows
 from dwd.namespace.commands import CloseSession, OpenSession
 from dwd.namespace.sessions import find_session
@@ -32,7 +33,6 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.services.timing.beats import next_beat
 from dwd.services.timing.delays import DELAYS
 from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Orphaned, Push, Recall, TracingWanted, Welcome
-from dwd.wire.shown import shown_text
 
 _LOOK_S = 1.0
 _GRACE_S = 60.0  # a mount reconnects within its own bound, 30 s by default

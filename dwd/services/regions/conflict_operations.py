@@ -17,6 +17,7 @@ from dwd.model.errors import NamespaceRefusal, NothingToDo, Refusal, UnknownConf
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId
+from dwd.model.shown import shown_name, shown_text
 from dwd.model.units import KIB, MIB, NS_PER_S
 from dwd.namespace import merge_rows, region_rows
 from dwd.namespace.commands import Operation, Rename, Unlink
@@ -37,7 +38,6 @@ from dwd.wire.reports_conflicts import (
     ConflictRow,
     ConflictVersion,
 )
-from dwd.wire.shown import shown_name, shown_text
 
 _LISTED_MAX: Final = 1000  # of one answer; others are asked for behind its last
 _LOOKED_AT: Final = 256  # rows at once

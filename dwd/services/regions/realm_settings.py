@@ -20,6 +20,7 @@ from dwd.model.ids import LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
 from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId
+from dwd.model.shown import shown_name
 from dwd.namespace import region_rows
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
@@ -30,7 +31,6 @@ from dwd.services.regions.regions import Regions, told
 from dwd.services.upkeep.questions import volume_path
 from dwd.wire.region_messages import AskRegions, CloseRealm, KnownRegions, RealmClosed
 from dwd.wire.reports_regions import GeoLevelName, GeoModeName, PromoteReport, RealmReport, RealmRow
-from dwd.wire.shown import shown_name
 
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 5.0

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from dwd.codec.volume_identity import BrickPlace, VolumeIdentity
 from dwd.model.errors import BadConfig, NamespaceRefusal, Overloaded, UnknownBrick
 from dwd.model.ids import BrickId, brick_range
+from dwd.model.shown import shown_name
 from dwd.model.topology import Standing
 from dwd.namespace.records import BrickRecord
 from dwd.placement.holdings import shard_bytes
@@ -30,7 +31,6 @@ from dwd.services.timing.finishing import finishing
 from dwd.services.timing.leisure import Leisure
 from dwd.services.upkeep.exposure import Held
 from dwd.wire.reports_bricks import ConditionName, StandingName
-from dwd.wire.shown import shown_name
 
 _POLL_S: Final = 0.05
 _ANSWER_S_MAX: Final = 5.0  # to a question about a path

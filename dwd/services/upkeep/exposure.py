@@ -11,6 +11,7 @@ import attrs
 
 from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, SegmentId, ShardIndex
 from dwd.model.segment import Segment
+from dwd.model.shown import shown_name
 from dwd.namespace.locating import exposures, paths
 from dwd.namespace.state import State
 from dwd.placement.holdings import shard_bytes
@@ -19,7 +20,6 @@ from dwd.placement.rendezvous import Candidate, Chooser
 from dwd.placement.takers import Takers
 from dwd.services.metadata.snapshots import BEAT_EVERY, Beat
 from dwd.wire.reports_bricks import ExposureRow
-from dwd.wire.shown import shown_name
 
 T = TypeVar("T")
 EXAMPLES: Final = 10  # paths of each kind, unless more are asked for

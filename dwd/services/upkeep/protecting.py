@@ -14,6 +14,7 @@ from dwd.model.errors import NamespaceRefusal, NothingToDo, Refusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection, check_fits, parse_protection
+from dwd.model.shown import shown_name
 from dwd.model.topology import Standing
 from dwd.model.units import NS_PER_S
 from dwd.namespace.converting import Estimate, estimate
@@ -30,7 +31,6 @@ from dwd.services.upkeep.pace import Rate
 from dwd.services.upkeep.questions import volume_path
 from dwd.wire.reports import ConversionProgress
 from dwd.wire.reports_protection import ConversionEstimate, ProtectReport
-from dwd.wire.shown import shown_name
 
 INHERIT: Final = "default"
 _INHERIT_WORDS: Final = frozenset({INHERIT, "inherit"})

@@ -13,6 +13,7 @@ from dwd.model.errors import NamespaceRefusal, Refusal, UnknownBrick
 from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.segment import Segment
+from dwd.model.shown import read_name
 from dwd.namespace.locating import Portion, portions, resolve
 from dwd.namespace.queries import list_directory
 from dwd.namespace.state import State
@@ -25,7 +26,6 @@ from dwd.services.upkeep.exposure import BadShards, Exposed, expose, judge_loss
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.pace import Rate
 from dwd.wire.reports_protection import BrickShare, SegmentPlace, WhatIfReport, WhereReport
-from dwd.wire.shown import read_name
 
 _PAGE: Final = 256  # entries of a directory, or extents of a file
 _NODE: Final = "node:"

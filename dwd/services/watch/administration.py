@@ -8,6 +8,7 @@ import trio
 
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.ids import BrickId
+from dwd.model.shown import shown_text
 from dwd.model.units import NS_PER_S
 from dwd.namespace import keys
 from dwd.ports import DurableStore
@@ -39,7 +40,6 @@ from dwd.wire.reports import (
     VolumeReport,
 )
 from dwd.wire.reports_protection import ScrubReport
-from dwd.wire.shown import shown_text
 
 _FEW_ROWS: Final = 1000  # segments that are counted one by one for status
 _COUNT_ROWS_MAX: Final = 100_000  # more are shown as this many

@@ -15,6 +15,7 @@ import trio
 from dwd.codec.mutes import Mute, Mutes
 from dwd.model.duration import parse_duration
 from dwd.model.errors import Refusal, StoreFailed
+from dwd.model.shown import shown_text
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.services.timing.beats import next_beat
@@ -22,7 +23,6 @@ from dwd.services.timing.finishing import finishing
 from dwd.wire.health import CODES, HealthCode, Severity, Symptom
 from dwd.wire.reports import FINDINGS_MAX
 from dwd.wire.reports_health import HealthDetailReport, HealthFinding, HealthReport, HealthRow, MuteReport, MuteRow
-from dwd.wire.shown import shown_text
 
 log = logging.getLogger(__name__)
 

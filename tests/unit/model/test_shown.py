@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dwd.wire.shown import read_name, shown_name, shown_text
+from dwd.model.shown import read_name, shown_name, shown_text
 
 
 @given(st.binary(max_size=40), st.binary(max_size=40))

@@ -9,7 +9,7 @@ import re
 import sys
 from typing import Final
 
-from dwd.wire.look_alikes import look_alikes
+from dwd.model.look_alikes import look_alikes
 
 _WRITTEN: Final = re.compile(
     r"\\(?:(?P<itself>\\)|x(?P<byte>[0-9a-f]{2})|u(?P<two>[0-9a-f]{4})|U(?P<four>[0-9a-f]{8}))"
