@@ -73,7 +73,7 @@ def _file_of(thread: int) -> tuple[str, int]:
             return "", 0
         descriptor = int(words[1], 16) & _DESCRIPTOR
         file = _FILE.search((folder / "fdinfo" / str(descriptor)).read_text(encoding="ascii", errors="replace"))
-        mounts = (folder / "mountinfo").read_text(encoding="utf-8", errors="replace")
+        mounts = (folder / "mountinfo").read_bytes().decode(errors="replace")
     except OSError:
         return "", 0
     mount = re.search(rf"^{file[1]} \d+ (\d+:\d+) ", mounts, re.MULTILINE) if file else None

@@ -166,7 +166,7 @@ def program_of(thread: int) -> tuple[int, str]:
     if not thread:
         return 0, ""
     try:
-        text = Path(f"/proc/{thread}/status").read_text(encoding="utf-8", errors="backslashreplace")
+        text = Path(f"/proc/{thread}/status").read_bytes().decode("utf-8", "backslashreplace")  # a name may have a CR
     except OSError:
         return thread, ""
     name, process = _NAME.search(text), _PROCESS.search(text)

@@ -56,9 +56,9 @@ class MountPoint:
 def list_mounts(mountinfo: Path | None = None) -> list[MountPoint]:
     """All mounts that a process sees, this one unless another's file is named; a later one lies over an earlier one.
 
-    The kernel escapes spaces and line ends; what else Python takes for one (U+2028, U+00A0) is part of a name.
+    The kernel escapes spaces and line ends; what else Python takes for one (CR, U+2028, U+00A0) is part of a name.
     """
-    text = (mountinfo or _MOUNTINFO).read_text(encoding="utf-8", errors="surrogateescape")
+    text = (mountinfo or _MOUNTINFO).read_bytes().decode("utf-8", "surrogateescape")
     return [_parse(line) for line in text.split("\n") if line]
 
 

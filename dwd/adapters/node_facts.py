@@ -177,8 +177,9 @@ def device_facts(path: Path) -> dict[str, Json]:
 
 def mount_facts(paths: list[Path]) -> dict[str, Json]:
     """Our mounts, and what the given paths lie on, as the kernel's table has it: no disk is asked."""
-    rows = [row.partition(" - ") for row in _read("/proc/self/mountinfo").splitlines()]
-    table = [(left.split(), right.split()) for left, _, right in rows]
+    *lines, _ = _read("/proc/self/mountinfo").split("\n")  # a long table is cut off within one
+    rows = [line.partition(" - ") for line in lines]
+    table = [(left.split(" "), right.split(" ")) for left, _, right in rows]
     ours: list[Json] = [
         _mount_row(left, right) | {"read_ahead_kb": _read(f"/sys/class/bdi/{left[2]}/read_ahead_kb").strip()}
         for left, right in table

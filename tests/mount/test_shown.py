@@ -17,8 +17,10 @@ from typing import Final
 import pytest
 
 from dwd import cli
+from dwd.adapters.node_facts import mount_facts
 from dwd.model.shown import shown_name
-from tests.mount.volume import Mount, Volume, dwfs
+from dwfs.mounts import find_mount
+from tests.mount.volume import Mount, Volume, dwfs, run
 
 pytestmark = pytest.mark.mount
 
@@ -170,3 +172,20 @@ def test_the_logs_are_lines(nasty: Volume) -> None:
         for line in text.splitlines():
             assert line.isprintable(), f"{path.name}: {line!r}"
             assert re.match(r"\d{4}-\d\d-\d\d \d\d:", line), f"{path.name}: {line!r}"
+
+
+@pytest.mark.parametrize("name", ["a\rb", "a\u2028b", "a\x1cb\xa0 - c", "a\\012\udcff"])
+def test_a_mount_of_somebody_else_with_any_name(name: str, tmp_path: Path) -> None:
+    """Each user may add lines to the kernel's table, and the kernel escapes less than Python takes for a line's end."""
+    if os.getuid():
+        pytest.skip("only root mounts a tmpfs")
+    place = tmp_path / name
+    place.mkdir()
+    run("mount", "-t", "tmpfs", name, place)
+    try:
+        found = find_mount(place)
+        assert found is not None
+        assert (found.type, found.source) == ("tmpfs", name)
+        assert mount_facts([tmp_path])["below"]
+    finally:
+        run("umount", place)
