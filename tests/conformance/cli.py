@@ -20,6 +20,7 @@ from typing import Final
 import attrs
 
 from tests.conformance.outcomes import NotOutcomes, Outcomes, open_outcomes
+from tests.conformance.pjdfstest import run_pjdfstest
 from tests.conformance.record import section, write
 from tests.conformance.results import Result
 from tests.conformance.suites import (
@@ -30,7 +31,6 @@ from tests.conformance.suites import (
     run_fsstress,
     run_fsx,
     run_ltp,
-    run_pjdfstest,
     run_stress_ng,
 )
 from tests.conformance.xfstests import run_xfstests

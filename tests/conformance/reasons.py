@@ -12,14 +12,14 @@ _BY_NAME: Final = "the suite lists the file systems that can, by name; ours is `
 _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
     (re.compile(pattern), why)
     for pattern, why in (
-        (r"FreeBSD|require (chflags|posix_fallocate|stat_st_birthtime)|nfsv4acls",
-         "the suite runs these files on BSD only (chflags, NFSv4 ACLs, mdconfig, birth times, posix_fallocate)"),
+        (r"uses (chflags|O_SHLOCK|prependacl)", "Linux has no chflags(2), no O_SHLOCK and no NFSv4 ACLs"),
+        (r"uses birthtime|creation time", "birth times need FUSE_STATX, for which pyfuse3 has no handler"),
         (r"xfs_io (falloc|fpunch|fzero|fcollapse|finsert|funshare)|fallocate", f"fallocate: {_NO_HANDLER}"),
-        (r"[Rr]eflink|Dedupe|CoW|exchange.?range", "FICLONE, FIDEDUPERANGE: FUSE has no request for them"),
-        (r"fiemap|bmap", "FIEMAP: FUSE has no request for it in any version"),
+        (r"[Rr]eflink|Dedupe|duperemove|CoW|exchange.?range", "FICLONE, FIDEDUPERANGE: FUSE has no request for them"),
+        (r"fiemap|bmap|delayed allocation", "FIEMAP: FUSE has no request for it in any version"),
         (r"xfs_io (label|fssetxattr|lsattr|resblks|fsmap)|chattr|extsize|FS_IOC|label", f"ioctl: {_NO_HANDLER}"),
         (r"[Ff]reez|shutdown|FITRIM|TRIM|casefold|defragmentation|encrypt|verity|inlinecrypt", f"ioctl: {_NO_HANDLER}"),
-        (r"startupdate|encpolicy", f"ioctl: {_NO_HANDLER}"),
+        (r"startupdate|encpolicy|file_attr", f"ioctl: {_NO_HANDLER}"),
         (r"O_TMPFILE", "O_TMPFILE: FUSE has the request since protocol 7.37, pyfuse3 has no handler for it"),
         (r"swapfile|swapon", "swap files need FUSE_BMAP on a block device (fuseblk)"),
         (r"[Qq]uota", "quotas of users: quotactl(2) reaches file systems on block devices only"),
@@ -34,10 +34,8 @@ _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
         (r"other file systems than ours|table of interpreters", "not about the file system that is mounted"),
         (r"of the whole machine", "left out by us: it switches processors off, on a machine that is not ours alone"),
         (r"huge file size", "ours: a file ends before 8 EiB (FILE_BYTES_MAX)"),
-        (r"delayed allocation|creation time", "the mount tells no birth time, and room is taken when bytes are stored"),
-        (r"selinux|debugfs|need fio|xfs_io madvise|cgroup2|module not found|setdeleg|IO_URING",
+        (r"selinux|need fio|xfs_io madvise|cgroup2|module not found|setdeleg|IO_URING",
          "not of this kernel, or not installed here"),
-        (r"hard limit|ulimit|CAP_|RESOURCE", "this machine lets nobody raise his limits"),
         (r"not built|not installed|utility required|program .*required|executable not found|needs .* installed",
          "a program that is not built or not installed here"),
     )

@@ -4,6 +4,8 @@ from typing import Final
 
 import attrs
 
+from tests.conformance.reasons import UNEXPLAINED, explain
+
 _NAMED_MAX: Final = 60
 
 
@@ -19,8 +21,9 @@ class Result:
 
     @property
     def is_clean(self) -> bool:
-        """Whether something ran, and nothing failed."""
-        return self.run > 0 and not self.failed and not self.findings
+        """Whether something ran, nothing failed, and each skip has a reason that is known."""
+        is_explained = all(explain(said) != UNEXPLAINED for _, said in self.skipped)
+        return self.run > 0 and not self.failed and not self.findings and is_explained
 
     def lines(self) -> list[str]:
         """For people."""

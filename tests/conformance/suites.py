@@ -4,7 +4,6 @@ Rule: a suite's own verdict decides. What it did not run is counted and named, n
 """
 
 import re
-import shutil
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -22,11 +21,9 @@ _LTP_ELSEWHERE: Final[Mapping[str, str]] = {
     **dict.fromkeys(("read_all_dev", "read_all_proc", "read_all_sys", "proc01"), "reads other file systems than ours"),
     **dict.fromkeys(("binfmt_misc01", "binfmt_misc02"), "is about the kernel's table of interpreters"),
 }
-_STRESSED_S_MAX: Final = 3600.0
 _TOLD_CHARACTERS: Final = 300
-_PJDFSTEST_EDITS: Final = (
-    ('echo "1..1"\n\techo "ok 1"', 'echo "1..0 # SKIP"'),  # it counts a file that does not run as an assertion passed
-    ("\t\tEXT4)", "\t\tEXT4|FUSE.DWFS)"),  # and knows by name which file systems stamp what is renamed
+_FSSTRESS_FAULT: Final = re.compile(  # EIO, ECONNABORTED, ENOTCONN, ESTALE, EUCLEAN: nothing that it does deserves them
+    r"^(\d+/\d+): (.*(?<!length)(?<!total) -?(?:5|103|107|116|117))$", re.MULTILINE
 )
 _FSX_WAYS: Final[Mapping[str, tuple[str, ...]]] = {
     "plain": (),
@@ -87,34 +84,6 @@ def _told(status: int, said: str) -> str:
     return f"status {status}: {' '.join(said.split())[-_TOLD_CHARACTERS:]}"
 
 
-def run_pjdfstest(task: Task) -> Result:
-    """Of FreeBSD, as ported: what POSIX says about each call, assertion by assertion. Needs root."""
-    tree = task.scratch / "pjdfstest"
-    shutil.copytree(task.folder, tree, ignore=shutil.ignore_patterns(".git"))
-    library = (tree / "tests/misc.sh").read_text(encoding="utf-8")
-    for old, new in _PJDFSTEST_EDITS:
-        assert library.count(old) == 1, f"this pjdfstest is another than we know: {old!r} in tests/misc.sh"
-        library = library.replace(old, new)
-    (tree / "tests/misc.sh").write_text(library, encoding="utf-8")
-    tests = [tree / "tests" / name for name in task.only] or [tree / "tests"]
-    status, said = outcome(["prove", "-r", *tests], task.place, _STRESSED_S_MAX)
-    skipped = [(name, _conditions(tree / "tests" / name)) for name in re.findall(r"/(\w+/\d+\.t) \.+ skipped", said)]
-    counted = re.search(r"^Files=\d+, Tests=(\d+)", said, re.MULTILINE)
-    failed = [
-        (Path(name).as_posix(), wrong)
-        for name, wrong in re.findall(r"^(\S+\.t)\s+.*(Failed: \d+)\)", said, re.MULTILINE)
-    ]
-    if status and not failed:
-        failed = [("prove", _told(status, said))]
-    return Result("assertions", int(counted[1]) if counted else 0, tuple(failed), tuple(skipped))
-
-
-def _conditions(script: Path) -> str:
-    """On which a file of pjdfstest runs."""
-    text = script.read_text(encoding="utf-8")
-    return "; ".join(re.findall(r"^(require .*|.*quick_exit|FreeBSD.*\))$", text, re.MULTILINE))
-
-
 def run_fsx(task: Task) -> Result:
     """Of xfstests: random operations on one file against a copy of it in memory, until one differs."""
     failed: list[tuple[str, str]] = []
@@ -142,7 +111,7 @@ def run_fsx(task: Task) -> Result:
 
 
 def run_fsstress(task: Task) -> Result:
-    """Of xfstests: eight processes that do everything at once; it fails when it cannot go on. Fsck looks afterwards."""
+    """Of xfstests: eight processes that do everything at once; it heeds no errno, so we do. Fsck looks afterwards."""
     argv = [
         task.folder / "ltp/fsstress",
         "-d",
@@ -156,7 +125,8 @@ def run_fsstress(task: Task) -> Result:
     ]
     status, said = outcome(argv, task.scratch, task.seconds * 3 + 120)
     operations = len(re.findall(r"^\d+/\d+: ", said, re.MULTILINE))
-    return Result("operations", operations, ((("fsstress", _told(status, said)),) if status else ()))
+    failed = [("fsstress", _told(status, said))] if status else _FSSTRESS_FAULT.findall(said)
+    return Result("operations", operations, tuple(failed))
 
 
 def run_ltp(task: Task) -> Result:

@@ -1,6 +1,6 @@
 """xfstests' generic group on dwfs: its own `check`, with our type of mount and two volumes of ours as its devices.
 
-The suite is used through a tree of links in which one file differs, in a few places: it compares the type that the
+The suite is used through a tree of links in which four files differ, in a few places: it compares the type that the
 kernel shows (`fuse.dwfs`) with the type that it was told (`fuse`), it unmounts by device, which umount(8) does not
 do for a folder, and it takes names for bytes on file systems of a list only. Needs root, the users fsgqa and fsgqa2,
 and /sbin/mount.fuse.dwfs of this checkout (scripts/setup).
@@ -43,10 +43,11 @@ export MOUNT_OPTIONS=-oallow_other,dev,suid
 export TEST_FS_MOUNT_OPTS=-oallow_other,dev,suid
 export SOAK_DURATION={seconds:.0f}
 """
-_RAISING_LIMITS: Final = ("generic/394", "generic/564")
+_RAISING_LIMITS: Final = ("generic/394", "generic/564")  # a hard one stays low without CAP_SYS_RESOURCE
+_ALIGNMENT: Final = "#!/bin/sh\necho 512\n"  # of O_DIRECT: we take any; its guess, a page, leaves tests of sectors out
 _UPSETTING: Final = {"generic/650": "takes processors of the whole machine offline"}
 _DEFAULT: Final = ("generic/???",)
-_TEST_S_MAX: Final = 5400.0  # generic/551 writes and reads back 200 GB
+_TEST_S_MAX: Final = 5400.0  # generic/074 has taken 78 minutes on a busy machine
 _OF_CHECK: Final = "check"  # it hangs between two tests
 _NAME: Final = re.compile(r"generic/\d+")
 _VERDICT: Final = re.compile(r"^(generic/\d+)\s+(?:\S+ \.\.\. +)?(.*)$")
@@ -58,12 +59,15 @@ def run_xfstests(task: Task) -> Result:
     tree = task.scratch / "xfstests"
     ours = shutil.ignore_patterns(".git", "results", "local.config")
     shutil.copytree(task.folder, tree, copy_function=lambda there, here: Path(here).symlink_to(there), ignore=ours)
-    _edit(tree / "common/rc")
+    _edit(tree / "common/rc", _EDITS)
+    for test in _RAISING_LIMITS:
+        _edit(tree / "tests" / test, [("ulimit -f", "ulimit -S -f")])
+    _replace(tree / "src/min_dio_alignment", _ALIGNMENT)
     (tree / "local.config").write_text(_CONFIG.format(scratch=task.scratch, seconds=task.seconds), encoding="utf-8")
     for name in ("test", "scratch"):
         (task.scratch / name).mkdir()
     outcomes = task.outcomes
-    for test, why in (_unfit() | _UPSETTING).items():
+    for test, why in _UPSETTING.items():
         if test not in outcomes.by_test:
             outcomes.add(test, f"[not run] {why}")
     try:
@@ -179,20 +183,18 @@ def _left(scratch: Path, name: str) -> list[str]:
     return ([] if report.get("findings_total") == 0 else [f"fsck: {json.dumps(report)}"]) + volume.complaints()
 
 
-def _unfit() -> dict[str, str]:
-    """Tests that fail on this machine whatever is beneath, and why."""
-    tried = run("bash", "-c", "ulimit -f 1000; ulimit -f unlimited", check=False)
-    why = "a hard limit cannot be raised again here: no CAP_SYS_RESOURCE"
-    return dict.fromkeys(_RAISING_LIMITS, why) if tried.returncode else {}
-
-
-def _edit(path: Path) -> None:
+def _edit(path: Path, edits: Iterable[tuple[str, str]]) -> None:
     text = path.read_text(encoding="utf-8")
-    for old, new in _EDITS:
+    for old, new in edits:
         assert old in text, f"this xfstests is another than we know: {old!r} is not in {path}"
         text = text.replace(old, new)
-    path.unlink()
-    path.write_text(text, encoding="utf-8")
+    _replace(path, text)
+
+
+def _replace(link: Path, program: str) -> None:
+    link.unlink()
+    link.write_text(program, encoding="utf-8")
+    link.chmod(0o755)
 
 
 def verdicts(lines: Iterable[str], say: Callable[[str], None]) -> Iterator[tuple[str, str]]:
