@@ -49,19 +49,24 @@ async def _post(endpoint: SplitResult, body: bytes) -> int:
     async with stream:
         http = h11.Connection(h11.CLIENT)
         await stream.send_all(_request(http, endpoint, body))
-        received = 0
-        while True:
-            event = http.next_event()
-            if isinstance(event, h11.Response):
-                return event.status_code
-            if event is h11.NEED_DATA:
-                data = await stream.receive_some(_READ_BYTES)
-                received += len(data)
-                if received > _ANSWER_BYTES_MAX:
-                    raise h11.RemoteProtocolError("its answer has no end")
-                http.receive_data(bytes(data))
-            elif isinstance(event, h11.ConnectionClosed):
-                raise h11.RemoteProtocolError("it hung up before it answered")
+        return await read_status(http, stream)
+
+
+async def read_status(http: h11.Connection, stream: trio.abc.ReceiveStream) -> int:
+    """Of the answer to what was sent. Raises h11.RemoteProtocolError, and what the stream raises."""
+    received = 0
+    while True:
+        event = http.next_event()
+        if isinstance(event, h11.Response):
+            return event.status_code
+        if event is h11.NEED_DATA:
+            data = await stream.receive_some(_READ_BYTES)
+            received += len(data)
+            if received > _ANSWER_BYTES_MAX:
+                raise h11.RemoteProtocolError("its answer has no end")
+            http.receive_data(bytes(data))
+        elif isinstance(event, h11.ConnectionClosed):
+            raise h11.RemoteProtocolError("it hung up before it answered")
 
 
 def _request(http: h11.Connection, endpoint: SplitResult, body: bytes) -> bytes:

@@ -110,7 +110,7 @@ class _Connection:
             request = await self._next_request()
         except h11.RemoteProtocolError as error:
             if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-                await self._send(plain(HTTPStatus(error.error_status_hint)), with_body=True)
+                await self._send(Page(HTTPStatus(error.error_status_hint), b""), with_body=False)  # it may be a HEAD
             return False
         if request is None or not self._place.hold():
             return False

@@ -21,7 +21,10 @@ _PROCESS = ProcessCollector(registry=CollectorRegistry())
 
 def metrics_page(readings: Iterable[Reading], accept: str) -> tuple[bytes, str]:
     """The page, and its type; `accept`: the header of that name."""
-    encode, kind = choose_encoder(accept)
+    try:
+        encode, kind = choose_encoder(accept)
+    except TypeError:  # the library compares a version that is no number with one that is
+        encode, kind = choose_encoder("")
     return encode(_Collected(readings)), kind
 
 

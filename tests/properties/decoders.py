@@ -47,6 +47,7 @@ from dwd.wire.verbs import VERBS
 from dwfs import config as mount_config
 from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.decoders_files import files, looks, tables
+from tests.properties.decoders_http import over_http
 from tests.properties.seals import (
     ARMOURED,
     FRAME,
@@ -420,6 +421,7 @@ DECODERS: Final = tuple(
             *_others(),
             *files(),
             *looks(),
+            *over_http(),
         ),
         key=lambda one: one.name,
     )

@@ -20,7 +20,7 @@ from tests.properties.mangling import mangled
 from tests.properties.trial import Misbehaved, attempt, keep, kept
 
 _KEPT_MAX: Final = 4  # of a decoder
-_KEPT_BYTES_MAX: Final = 300  # of one
+_KEPT_BYTES_MAX: Final = 4200  # of one: a page, and a little
 _MEASURED_EVERY: Final = 16  # to follow memory costs ten times the rest
 _BATCH: Final = 200
 

@@ -17,10 +17,13 @@ from tests.properties.trial import CORPUS, attempt, corpus_of, kept
 
 ROOT: Final = Path(__file__).parents[2]
 _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", "b64decode", "fromhex", "convert"}
-_NAMED: Final = ("decode_", "parse_", "unseal", "scan", "unpack_")
+_NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
     "dwd.model.shown._meant": "a part of read_name",
-    "dwd.gateways.http._Connection._page": "what h11 has parsed: tests/unit/gateways/test_http.py",
+    "dwfs.mounts._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
+    "dwd.adapters.mounted_paths._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
+    "dwfs.mount_helper.parse": "argparse; what it hands on are the mount options",
+    "dwd.services.upkeep.protecting.Protecting._parse": "parse_protection",
     "dwd.codec.join_token.encode_token": "bytes of our own encoder, into text",
     "dwd.adapters.metrics_tls.MetricsTls._made": "a certificate that was made just now",
     "dwd.adapters.background.BackgroundDaemon.failure": "what our own process says of its end",

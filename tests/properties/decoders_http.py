@@ -1,0 +1,81 @@
+"""What comes by HTTP, for the table of decoders: requests of anybody who reaches the port, answers of a collector."""
+
+from functools import partial
+from typing import Final
+
+import h11
+import trio
+from trio.testing import MemoryReceiveStream, MemorySendStream
+
+from dwd.adapters.otlp_http import read_status
+from dwd.gateways.dashboard import LOGIN_PATH, Dashboard
+from dwd.gateways.http import _Connection
+from dwd.gateways.metrics_page import metrics_page
+from dwd.gateways.observation import Observation
+from dwd.gateways.places import Places
+from dwd.model.units import MIB
+from dwd.services.watch.logins import Logins
+from tests.properties.decoder import Decoder
+from tests.properties.seals import WORDS
+from tests.unit.gateways.overviews import overview
+
+_ACCEPTED: Final = (
+    b"application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.5,*/*;q=0.1",
+    b"text/plain;version=1.0.0;escaping=underscores",
+)
+_REQUESTS: Final = tuple(
+    b"%s HTTP/1.1\r\nHost: localhost:1\r\n%s\r\n\r\n" % parts
+    for parts in (
+        (b"GET /metrics?a=1", b"Authorization: Bearer word\r\nAccept: " + _ACCEPTED[0]),
+        (b"HEAD /readyz", b"Connection: close"),
+        (b"HEAD /healthz", b"Transfer-Encoding: chunked"),
+        (b"POST /ui/login", b"X-Dwfs-Login: word\r\nContent-Length: 0\r\nExpect: 100-continue"),
+        (b"GET /ui/events", b"Cookie: a=b; dwfs-1=word\r\nLast-Event-Id: 1.5\r\nSec-Fetch-Site: none"),
+        (b"GET /ui/icon.svg", b"Upgrade: websocket"),
+        (b"CONNECT localhost:1", b"Content-Length: 0"),
+    )
+)
+_ANSWERS: Final = (b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", b"HTTP/1.1 100 Go\r\n\r\nHTTP/1.0 429 No\r\n\r\n")
+
+
+class _Refused(Exception):
+    """A request got no page; by the reason the ways are told apart."""
+
+
+def _coming(raw: bytes) -> MemoryReceiveStream:
+    stream = MemoryReceiveStream()
+    stream.put_data(raw)
+    stream.put_eof()
+    return stream
+
+
+async def _served(raw: bytes) -> bytes:
+    dashboard = Dashboard(lambda _: overview(), Logins(trio.current_time), "dwfs-1")
+    pages = Observation(list, list, is_local=True, token="word", dashboard=dashboard)
+    place, sent = Places(1).take(lambda: None), MemorySendStream()
+    assert place is not None
+    await _Connection(trio.StapledStream(sent, _coming(raw)), place, pages.answer, (LOGIN_PATH,)).run()
+    sent.close()
+    line = bytes(await sent.get_data()).partition(b"\r")[0]
+    if not line.endswith(b"200 OK"):
+        raise _Refused(line.decode())
+    return line
+
+
+async def _collected(raw: bytes) -> int:
+    client = h11.Connection(h11.CLIENT)
+    client.send(h11.Request(method="POST", target="/", headers=[("Host", "collector")]))
+    client.send(h11.EndOfMessage())
+    return await read_status(client, _coming(raw))
+
+
+def over_http() -> list[Decoder]:
+    """All of them."""
+    page = ("dwd.gateways.http._Connection._page",)
+    return [
+        Decoder("http request", partial(trio.run, _served), (_Refused,), _REQUESTS, page, WORDS, room=MIB),
+        Decoder("http accept", lambda raw: metrics_page([], raw.decode("latin-1")), (), _ACCEPTED, (), WORDS),
+        Decoder(
+            "http answer", partial(trio.run, _collected), (h11.RemoteProtocolError,), _ANSWERS, (), WORDS, room=MIB
+        ),
+    ]
