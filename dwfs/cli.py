@@ -20,7 +20,7 @@ import msgspec
 from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.protection import parse_protection
-from dwd.model.shown import shown_name, shown_text
+from dwd.model.shown import shown_error, shown_name
 from dwd.printing import FAULT, end_with_bug, failure_json, run_command, written
 from dwd.wire.admin import Failed
 from dwd.wire.remedies import REMEDIES
@@ -243,8 +243,8 @@ def _show(report: msgspec.Struct, text: str, *, as_json: bool) -> None:
 
 def _show_error(error: DwError, *, as_json: bool) -> int:
     code = error.reported if isinstance(error, MountFailed) else error.code
-    fault, lines = is_fault(error), str(error)
-    text = lines if isinstance(error, MountFailed) else shown_text(lines)
+    fault = is_fault(error)
+    text = str(error) if isinstance(error, MountFailed) else shown_error(error)
     if as_json:
         with written():
             print(failure_json(Failed(code, text, REMEDIES.get(code, ""), fault)))

@@ -14,7 +14,7 @@ from dwd.codec.memory import keep_freed_memory
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.log_lines import LogFormat, start_logging
 from dwd.model.errors import DwError, Refusal
-from dwd.model.shown import shown_text
+from dwd.model.shown import shown_error
 from dwd.model.units import MIB
 from dwfs import app
 from dwfs.config import MountOptions, VolumeOptions
@@ -72,7 +72,7 @@ def telling(ready_fd: int | None) -> Iterator[None]:
     try:
         yield
     except DwError as error:
-        _tell(ready_fd, Started(os.getpid(), error.code, shown_text(str(error)), not isinstance(error, Refusal)))
+        _tell(ready_fd, Started(os.getpid(), error.code, shown_error(error), not isinstance(error, Refusal)))
         raise
 
 

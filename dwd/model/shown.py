@@ -51,6 +51,13 @@ def shown_text(text: str) -> str:
     return text if text.isprintable() else "".join(_shown(char) for char in text)
 
 
+def shown_error(error: Exception) -> str:
+    """Its message, which may quote what somebody typed: a letter that passes for another may be just what is wrong."""
+    text = str(error)
+    alike = look_alikes(_WRITTEN.sub(lambda written: " " * len(written[0]), text))  # an escape is no part of a word
+    return shown_text("".join(_escaped(char) if at in alike else char for at, char in enumerate(text)))
+
+
 def _shown(char: str) -> str:
     return char if char.isprintable() else _escaped(char)
 

@@ -13,7 +13,7 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest, DwError, Fault, Refusal
 from dwd.model.limits import FRAME_BODY_BYTES_MAX
-from dwd.model.shown import shown_text
+from dwd.model.shown import shown_error
 from dwd.model.units import KIB
 from dwd.wire.remedies import REMEDIES
 from dwd.wire.reports import Report
@@ -171,7 +171,7 @@ def decode_answer(body: bytes) -> Answer:
 
 def failed(error: DwError) -> Failed:
     """An error as it is shown and sent."""
-    return Failed(error.code, shown_text(str(error)), REMEDIES.get(error.code, ""), isinstance(error, Fault))
+    return Failed(error.code, shown_error(error), REMEDIES.get(error.code, ""), isinstance(error, Fault))
 
 
 def result(report: Report) -> Result:
