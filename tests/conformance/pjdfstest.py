@@ -18,14 +18,16 @@ from tests.conformance.results import Result
 from tests.conformance.suites import Task, outcome
 
 _RUN_S_MAX: Final = 3600.0
+_UNTIL_IT_RUNS: Final = "while [ /proc/$!/exe -ef /proc/$$/exe ]; do :; done"  # the suite races its own exec
 _EDITS: Final = (
     ("misc.sh", 'echo "1..1"\n\techo "ok 1"', 'echo "1..0 # SKIP"'),  # it counts a file that does not run as passed
     ("misc.sh", "\t\tEXT4)", "\t\tEXT4|FUSE.DWFS)"),  # it knows by name which file systems stamp what is renamed
     ("link/05.t", "`${fstest} pathconf ${n0} _PC_LINK_MAX`", str(LINKS_MAX)),  # glibc says 127 of all that is FUSE
     ("posix_fallocate/00.t", "require posix_fallocate", ""),  # glibc does it by writing
+    *((name, "3 &", f"3 &\n{_UNTIL_IT_RUNS}") for name in ("open/20.t", "truncate/11.t", "ftruncate/11.t")),
 )
 _ON_BSD_ONLY: Final = re.compile(r'^\[ .* = "FreeBSD(:UFS)?" \] \|\| quick_exit$', re.MULTILINE)
-_NOT_OF_LINUX: Final = re.compile(r"chflags|O_SHLOCK|prependacl|birthtime")
+_NOT_OF_LINUX: Final = re.compile(r"chflags|O_SHLOCK|prependacl|birthtime|EROFS rename")
 
 
 def run_pjdfstest(task: Task) -> Result:

@@ -13,6 +13,7 @@ _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
     (re.compile(pattern), why)
     for pattern, why in (
         (r"uses (chflags|O_SHLOCK|prependacl)", "Linux has no chflags(2), no O_SHLOCK and no NFSv4 ACLs"),
+        (r"uses EROFS rename", "between two mounts Linux says EXDEV before it looks whether one is read-only"),
         (r"uses birthtime|creation time", "birth times need FUSE_STATX, for which pyfuse3 has no handler"),
         (r"xfs_io (falloc|fpunch|fzero|fcollapse|finsert|funshare)|fallocate", f"fallocate: {_NO_HANDLER}"),
         (r"[Rr]eflink|Dedupe|duperemove|CoW|exchange.?range", "FICLONE, FIDEDUPERANGE: FUSE has no request for them"),

@@ -68,11 +68,12 @@ def main(folder: str, what: str) -> None:
     sys.stdout.write("ready\n")
     sys.stdout.flush()
     sys.stdin.readline()
-    outcome, longest = "done", 0.0
+    outcome, longest, written = "done", 0.0, 0
     for call in calls:
         began = time.monotonic()
         try:
-            call()
+            count = call()
+            written += count if isinstance(count, int) else 0
         except FileNotFoundError:
             outcome = "done" if what == "stat" else "ENOENT"
         except OSError as error:
@@ -80,7 +81,7 @@ def main(folder: str, what: str) -> None:
         longest = max(longest, time.monotonic() - began)
         if outcome != "done":
             break
-    sys.stdout.write(f"{outcome} {longest:.3f}\n")
+    sys.stdout.write(f"{outcome} {longest:.3f} {written}\n")
     sys.stdout.flush()
 
 
@@ -92,6 +93,7 @@ class Asker:
         argv = [sys.executable, "-S", __file__, str(folder), what]
         self._process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         self._began = self._signalled = 0.0
+        self.written = 0  # bytes that it was told are taken
 
     def wait_until_ready(self) -> None:
         """It has opened what it needs."""
@@ -119,6 +121,7 @@ class Asker:
             return "hangs", seconds
         words = said.split()
         if words:
+            self.written = int(words[2])
             return words[0].decode(), float(words[1])
         return "killed", time.monotonic() - self._signalled
 
@@ -162,7 +165,7 @@ def wrong(asking: Iterable[Asker], *, kept: bool = True) -> list[str]:
         stored = asker.folder / ("moved" if (asker.folder / "moved").exists() else "stored")
         if _read_when_it_can_be(stored) != filling(1, 2 * MIB):
             found.append(str(stored))
-        if kept and written != _expected(asker.what, len(written)):
+        if kept and written != _expected(asker.what, max(len(written), asker.written)):
             found.append(f"{asker.folder / 'dirty'}: {len(written)} bytes")
     return found
 

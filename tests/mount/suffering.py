@@ -24,7 +24,7 @@ def suffer(case: str, asking: Sequence[Asker], allowed: Collection[str], timeout
     kinds = [asker.what for asker in asking if asker.killed_by is None]
     longest, last = max(seconds for _, seconds in waited), max(seconds for _, seconds in killed)
     hangs = sum(outcome == "hangs" for outcome, _ in waited + killed)
-    sys.stdout.write(f"| {case} | {timeout_s:.0f} s | {longest:.1f} s | {last:.1f} s | {hangs} |\n")
+    sys.stdout.write(f"| {case} | {timeout_s + SLACK_S:.0f} s | {longest:.1f} s | {last:.1f} s | {hangs} |\n")
     assert hangs == 0
     for what, (outcome, _) in zip(kinds, waited, strict=True):
         assert outcome in allowed or (what in _ANSWERED_HERE and outcome == "done"), (what, outcome)

@@ -4,20 +4,23 @@ Whoever is in trouble is asked everything at once: stat, read, write, fsync, rea
 are killed by SIGKILL, a third interrupted by SIGINT, and a third wait. The rows printed are those of docs/TESTING.md.
 """
 
+import errno
 import os
 import re
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 from tests.mount import troubles
-from tests.mount.asking import Asker, askers, prepare, wrong
+from tests.mount.asking import Asker, ask, askers, prepare, wrong
 from tests.mount.suffering import KILLED_S_MAX, SLACK_S, suffer
 from tests.mount.troubles import Trouble, can_limit_memory
 from tests.mount.volume import Volume, dwfs, environment, run, wait_until, wait_until_ended
@@ -49,13 +52,10 @@ def mount_impatiently(volumes: Callable[[], Volume]) -> Volume:
 
 
 @pytest.fixture(scope="module", name="lasting")
-def mount_for_all_troubles(unmounted: Volume) -> Iterator[Volume]:
+def mount_for_all_troubles(unmounted: Volume) -> Volume:
     """One mount for one trouble after the other: it must outlive them all, and have every byte in the end."""
     unmounted.mount("-o", f"timeout={_TIMEOUT_S:.0f}")
-    yield unmounted
-    unmounted.remount("-o", "timeout=60")
-    assert wrong(_ASKED) == []
-    unmounted.assert_sound()
+    return unmounted
 
 
 @pytest.fixture
@@ -91,6 +91,26 @@ def test_nothing_hangs_and_all_is_right_again(case: str, lasting: Volume, asking
     wait_until(lambda: _works(lasting), "it works again", 20)
     assert wrong(asking) == []
     assert lasting.ask("status")["mounts"][0]["pid"] == lasting.pid, "it is the same mount"
+
+
+@pytest.mark.unforgiving
+def test_no_trouble_has_cost_a_byte(lasting: Volume) -> None:
+    """Of those above, through a fresh mount. They may be asked again for being late; this is not."""
+    lasting.remount("-o", "timeout=60")
+    assert wrong(_ASKED) == []
+    lasting.assert_sound()
+
+
+def test_it_is_the_signal_that_ends_a_wait(volume: Volume) -> None:
+    """With a bound of 30 s no call ends by itself meanwhile: who has no signal is answered when the daemon is back."""
+    asking = askers(volume.path, "a")
+    with troubles.stopped(volume):
+        ask(asking)
+        ends = {(one.what, one.killed_by): one.end(KILLED_S_MAX + SLACK_S) for one in asking if one.killed_by}
+    assert {outcome for (what, _), (outcome, _) in ends.items() if what in {"write", "fsync"}} == {"killed"}
+    assert max(seconds for _, seconds in ends.values()) < KILLED_S_MAX + SLACK_S
+    assert {one.end(30)[0] for one in asking if not one.killed_by} == {"done"}
+    assert wrong(asking) == []
 
 
 @pytest.fixture
@@ -148,45 +168,46 @@ def test_bricks_of_which_none_can_be_read(how: str, disk: tuple[Volume, Path]) -
     wait_until(lambda: not any(_says_lost(path) for path in files), "all has been told", 20)
 
 
+def _all_fail(volume: Volume, call: Callable[[int], object], arguments: Sequence[int]) -> float:
+    """Seconds until calls that are made at once, of a daemon that is stopped, have all ended with EIO."""
+    with ThreadPoolExecutor(len(arguments)) as pool, troubles.stopped(volume):
+        began = time.monotonic()
+        calls = [pool.submit(call, argument) for argument in arguments]
+        assert {getattr(one.exception(60), "errno", None) for one in calls} == {errno.EIO}
+        return time.monotonic() - began
+
+
 def test_many_more_than_the_mount_has_workers_for(impatient: Volume) -> None:
-    """Pyfuse3 serves 99 requests at once: those behind them do not wait for one bound after the other."""
-    prepare(impatient.path / "folder")
-    script = (
-        "import os, sys, threading, time\n"
-        "def ask(number):\n"
-        "    try: os.statvfs(sys.argv[1])\n"  # which no mount answers by itself
-        "    except OSError as error: assert error.errno == 5, error\n"
-        "threads = [threading.Thread(target=ask, args=(number,)) for number in range(250)]\n"
-        "began = time.monotonic()\n"
-        "for thread in threads: thread.start()\n"
-        "for thread in threads: thread.join()\n"
-        "print(time.monotonic() - began)\n"
+    """Pyfuse3 serves 99 requests at once: those behind them do not wait for one bound after the other.
+
+    Nor does the kernel let lookups in one directory wait for each other. A fresh mount knows none of its names.
+    """
+    folder = impatient.path / "folder"
+    folder.mkdir()
+    for number in range(250):
+        (folder / f"{number}").touch()
+    impatient.remount("-o", f"timeout={_TIMEOUT_S:.0f}")
+    folder.stat()
+    took = _all_fail(impatient, lambda number: (folder / f"{number}").stat(), range(250))
+    sys.stdout.write(
+        f"| 250 lookups in one directory, stopped | {_TIMEOUT_S + 4 + SLACK_S:.0f} s | {took:.1f} s | | 0 |\n"
     )
-    with troubles.stopped(impatient):
-        took = float(run(sys.executable, "-S", "-c", script, impatient.path / "folder" / "below").stdout)
-    sys.stdout.write(f"| 250 at once, stopped | {_TIMEOUT_S + 4:.0f} s | {took:.1f} s | | 0 |\n")
     assert took < _TIMEOUT_S + 2 * 2 + SLACK_S
     wait_until(lambda: _works(impatient), "it works again", 20)
+
+
+def _append_durably(descriptor: int) -> None:
+    os.write(descriptor, b"b")
+    os.fsync(descriptor)
 
 
 def test_many_who_want_one_file_durable(impatient: Volume) -> None:
     """The kernel lets one at a time ask for it: those behind him do not wait for one bound after the other."""
     (impatient.path / "shared").write_bytes(b"a")
-    script = (
-        "import os, sys, threading, time\n"
-        "def ask(descriptor):\n"
-        "    try: os.write(descriptor, b'b'); os.fsync(descriptor)\n"
-        "    except OSError as error: assert error.errno == 5, error\n"
-        "opened = [os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND) for _ in range(12)]\n"
-        "threads = [threading.Thread(target=ask, args=(descriptor,)) for descriptor in opened]\n"
-        "began = time.monotonic()\n"
-        "for thread in threads: thread.start()\n"
-        "for thread in threads: thread.join()\n"
-        "print(time.monotonic() - began)\n"
-    )
-    with troubles.stopped(impatient):
-        took = float(run(sys.executable, "-S", "-c", script, impatient.path / "shared").stdout)
-    sys.stdout.write(f"| 12 fsyncs of one file, stopped | {_TIMEOUT_S + 5:.0f} s | {took:.1f} s | | 0 |\n")
+    with ExitStack() as files:
+        opened = [files.enter_context((impatient.path / "shared").open("ab")).fileno() for _ in range(12)]
+        took = _all_fail(impatient, _append_durably, opened)
+    sys.stdout.write(f"| 12 fsyncs of one file, stopped | {_TIMEOUT_S + 5 + SLACK_S:.0f} s | {took:.1f} s | | 0 |\n")
     assert took < _TIMEOUT_S + 5 + SLACK_S
     wait_until(lambda: _works(impatient), "it works again", 20)
     assert (impatient.path / "shared").read_bytes() == b"a" + 12 * b"b"

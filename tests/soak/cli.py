@@ -52,6 +52,13 @@ def _say(line: str) -> None:
     sys.stdout.flush()
 
 
+def _row(summary: Summary) -> str:
+    kinds = ", ".join(f"{count} {fault}" for fault, count in sorted(summary.faults.items()))
+    run = f"{time.strftime('%Y-%m-%d')}, `--seed {summary.seed}` | {summary.seconds / 3600:.1f}"
+    work = f"{sum(summary.operations.values()):,} | {sum(summary.faults.values())}: {kinds}"
+    return f"| {run} | {work} | {'; '.join(summary.violations) or 0} |"
+
+
 def _print(summary: Summary) -> None:
     for name, value in attrs.asdict(summary).items():
         shown = value
@@ -60,6 +67,7 @@ def _print(summary: Summary) -> None:
         elif isinstance(value, list):
             shown = "".join(f"\n    {line}" for line in value) or "none"
         sys.stdout.write(f"{name.replace('_', ' ')}: {shown}\n")
+    sys.stdout.write(f"for docs/TESTING.md: {_row(summary)}\n")
     sys.stdout.write("verdict: " + ("something was wrong\n" if summary.violations else "nothing was wrong\n"))
 
 
