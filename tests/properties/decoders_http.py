@@ -1,6 +1,5 @@
 """What comes by HTTP, for the table of decoders: requests of anybody who reaches the port, answers of a collector."""
 
-from functools import partial
 from typing import Final
 
 import h11
@@ -73,9 +72,15 @@ def over_http() -> list[Decoder]:
     """All of them."""
     page = ("dwd.gateways.http._Connection._page",)
     return [
-        Decoder("http request", partial(trio.run, _served), (_Refused,), _REQUESTS, page, WORDS, room=MIB),
+        Decoder("http request", lambda raw: trio.run(_served, raw), (_Refused,), _REQUESTS, page, WORDS, room=MIB),
         Decoder("http accept", lambda raw: metrics_page([], raw.decode("latin-1")), (), _ACCEPTED, (), WORDS),
         Decoder(
-            "http answer", partial(trio.run, _collected), (h11.RemoteProtocolError,), _ANSWERS, (), WORDS, room=MIB
+            "http answer",
+            lambda raw: trio.run(_collected, raw),
+            (h11.RemoteProtocolError,),
+            _ANSWERS,
+            (),
+            WORDS,
+            room=MIB,
         ),
     ]
