@@ -22,7 +22,7 @@ _PROCESS = ProcessCollector(registry=CollectorRegistry())
 def metrics_page(readings: Iterable[Reading], accept: str) -> tuple[bytes, str]:
     """The page, and its type; `accept`: the header of that name."""
     try:
-        encode, kind = choose_encoder(accept)
+        encode, kind = choose_encoder(accept if accept.isascii() and accept.isprintable() else "")  # it is echoed
     except TypeError:  # the library compares a version that is no number with one that is
         encode, kind = choose_encoder("")
     return encode(_Collected(readings)), kind

@@ -3,6 +3,7 @@
 Rules: times are minutes of the day in UTC, for regions lie in many time zones. What was said last counts.
 """
 
+import re
 from typing import Final, TypeAlias
 
 from dwd.model.errors import Refusal
@@ -17,9 +18,8 @@ Schedule: TypeAlias = tuple[tuple[int, int], ...]  # (from this minute on, bytes
 
 def minute_of(text: str) -> int:
     """What a clock shows, HH:MM, as a minute of the day. Raises Refusal: none does."""
-    hours, colon, minutes = text.partition(":")
-    if colon and (hours + minutes).isdecimal() and len(minutes) == len("MM") and int(minutes) < _HOUR_MINUTES:
-        minute = int(hours) * _HOUR_MINUTES + int(minutes)
+    if found := re.fullmatch(r"([0-9]{1,2}):([0-5][0-9])", text):
+        minute = int(found[1]) * _HOUR_MINUTES + int(found[2])
         if minute < DAY_MINUTES:
             return minute
     raise Refusal(f"{text!r} is no time of the day: give HH:MM, from 00:00 to 23:59")

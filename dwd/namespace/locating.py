@@ -163,20 +163,18 @@ class _Trails:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._known: dict[InodeNumber, bytes] = {ROOT: b""}
+        self._known: dict[InodeNumber, tuple[InodeNumber, bytes]] = {}  # whole paths would take depth² bytes
 
     def of(self, number: InodeNumber) -> bytes:
         """The path without a slash behind it: nothing for the root."""
-        missing: list[tuple[InodeNumber, InodeNumber]] = []
-        while number not in self._known:
-            parent = self._state.inode(number).parent
-            missing.append((number, parent))
-            number = parent
-        trail = self._known[number]
-        for below, parent in reversed(missing):
-            trail += b"/" + self._name(below, parent)
-            self._known[below] = trail
-        return trail
+        names: list[bytes] = []
+        while number != ROOT:
+            if number not in self._known:
+                parent = self._state.inode(number).parent
+                self._known[number] = parent, self._name(number, parent)
+            number, name = self._known[number]
+            names.append(name)
+        return b"/".join([b"", *reversed(names)])
 
     def _name(self, number: InodeNumber, parent: InodeNumber) -> bytes:
         rows = _entries(self._state, keys.rows_of(b"D", parent))

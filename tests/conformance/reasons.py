@@ -14,6 +14,7 @@ _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
     for pattern, why in (
         (r"uses (chflags|O_SHLOCK|prependacl)", "Linux has no chflags(2), no O_SHLOCK and no NFSv4 ACLs"),
         (r"uses EROFS rename", "between two mounts Linux says EXDEV before it looks whether one is read-only"),
+        (r"--pathological", "stress-ng leaves it out, for it may hang the machine"),
         (r"uses birthtime|creation time", "birth times need FUSE_STATX, for which pyfuse3 has no handler"),
         (r"xfs_io (falloc|fpunch|fzero|fcollapse|finsert|funshare)|fallocate", f"fallocate: {_NO_HANDLER}"),
         (r"[Rr]eflink|Dedupe|duperemove|CoW|exchange.?range", "FICLONE, FIDEDUPERANGE: FUSE has no request for them"),
@@ -35,7 +36,7 @@ _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
         (r"other file systems than ours|table of interpreters", "not about the file system that is mounted"),
         (r"of the whole machine", "left out by us: it switches processors off, on a machine that is not ours alone"),
         (r"huge file size", "ours: a file ends before 8 EiB (FILE_BYTES_MAX)"),
-        (r"selinux|need fio|xfs_io madvise|cgroup2|module not found|setdeleg|IO_URING",
+        (r"binderfs|selinux|need fio|xfs_io madvise|cgroup2|module not found|setdeleg|IO_URING",
          "not of this kernel, or not installed here"),
         (r"not built|not installed|utility required|program .*required|executable not found|needs .* installed",
          "a program that is not built or not installed here"),

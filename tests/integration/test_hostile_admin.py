@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
+import msgspec
 import pytest
 
 from dwd.codec.frame import encode_header
@@ -110,3 +111,15 @@ def _say(daemon: Daemon, words: bytes) -> None:
                 pass
         except ConnectionError:
             pass
+
+
+def test_folders_that_cannot_be(daemon: Daemon, tmp_path: Path) -> None:
+    """Well-formed calls, of which each ended the daemon."""
+    (tmp_path / "loop").symlink_to("loop")
+    with served_meanwhile(daemon):
+        for name in ("a\0b", "loop", "loop/below", "n" * 300, "a/" * 2500):
+            for verb, more in (("brick add", {}), ("brick replace", {"id": 1, "force": True})):
+                body = msgspec.msgpack.encode([1, 1, verb, {"folder": f"{tmp_path}/{name}", **more}])
+                with connect(daemon) as caller:
+                    caller.sendall(encode_header(1, len(body), 0) + body)
+                    assert b"bad-config" in caller.recv(1 << 16), (verb, name)

@@ -36,7 +36,7 @@ from dwd.codec import (
     wal_frame,
 )
 from dwd.gateways import arguments
-from dwd.model import cluster, duration, errors, protection, shown, tiers, topology
+from dwd.model import cluster, duration, errors, protection, schedule, shown, tiers, topology
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
@@ -348,6 +348,7 @@ def _texts() -> list[Decoder]:
     parse_options = lambda text: mount_config.parse_options(text.split(","), is_root=True)  # noqa: E731
     return [
         *texts,
+        Decoder("time of the day", _text(schedule.minute_of), (errors.Refusal,), (b"07:30", b":00"), (), WORDS),
         Decoder(
             "parse_duration", _text(duration.parse_duration), (errors.Refusal,), (b"90s", b"2h", b"365d"),
             (_named(duration.parse_duration),), WORDS,

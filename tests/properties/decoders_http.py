@@ -26,6 +26,7 @@ _REQUESTS: Final = tuple(
     b"%s HTTP/1.1\r\nHost: localhost:1\r\n%s\r\n\r\n" % parts
     for parts in (
         (b"GET /metrics?a=1", b"Authorization: Bearer word\r\nAccept: " + _ACCEPTED[0]),
+        (b"GET /metrics", b"Authorization: Bearer word\r\nAccept: application/openmetrics-text;version=2.\xb2"),
         (b"HEAD /readyz", b"Connection: close"),
         (b"HEAD /healthz", b"Transfer-Encoding: chunked"),
         (b"POST /ui/login", b"X-Dwfs-Login: word\r\nContent-Length: 0\r\nExpect: 100-continue"),

@@ -26,6 +26,12 @@ _LOOKUPS: Final[Mapping[str, LabelValues]] = {
 }
 _SUMMED: Final = ("read_bytes", "written_bytes", *_LOOKUPS)  # fields of MountFigures that only rise
 _KNOWN = frozenset(m.OPERATIONS)
+_TOTAL_MAX: Final = (1 << 63) - 1  # the wire has 64 bits, and a mount may say anything
+_COUNT_MAX: Final = 1 << 53  # of one bucket of one operation: these are summed again
+
+
+def _risen(total: int, by: int, most: int) -> int:
+    return min(most, total + max(0, by))
 
 
 @attrs.define
@@ -40,9 +46,9 @@ class _Sum:
         """Count what is new."""
         told = before.counts if before is not None else (0,) * len(now.counts)
         for place, (count, old) in enumerate(zip(now.counts, told, strict=True)):
-            self.counts[place] += max(0, count - old)
+            self.counts[place] = _risen(self.counts[place], count - old, _COUNT_MAX)
         self.seconds += max(0.0, now.seconds - (before.seconds if before else 0.0))
-        self.failed += max(0, now.failed - (before.failed if before else 0))
+        self.failed = _risen(self.failed, now.failed - (before.failed if before else 0), _COUNT_MAX)
 
 
 @attrs.frozen
@@ -83,7 +89,8 @@ class MountMeasures:
             self._sums[name].add(times, None if before is None else before.operations.get(name))
         old = _NOTHING if before is None else before.figures
         for name in _SUMMED:
-            self._totals[name] += max(0, getattr(report.figures, name) - getattr(old, name))
+            more = getattr(report.figures, name) - getattr(old, name)
+            self._totals[name] = _risen(self._totals[name], more, _TOTAL_MAX)
         self._told[session] = _Told(label, self._clock.now_ns(), operations, report.figures)
 
     def forget(self, session: SessionId) -> None:
@@ -119,7 +126,7 @@ class MountMeasures:
             label = (told.label if told.label in labels else OTHER,)
             for metric, value in zip(_BY_MOUNT, _figures(told), strict=True):
                 sums = series[metric]
-                sums[label] = _number(sums.get(label)) + value
+                sums[label] = min(_TOTAL_MAX, _number(sums.get(label)) + value)
             seconds = told.time_ns / NS_PER_S
             reported[label] = min(seconds, _number(reported.get(label, seconds)))
         yield from (Reading(metric, sums) for metric, sums in series.items())

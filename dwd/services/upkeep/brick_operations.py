@@ -4,7 +4,6 @@ Rules: what can be refused is refused before anything changes; what a crash leav
 are moved by the mover and the healer, which go by the records.
 """
 
-import math
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
@@ -31,6 +30,7 @@ from dwd.services.upkeep.pace import Rate
 from dwd.wire.admin import Progress
 from dwd.wire.reports_bricks import BalanceReport, BrickListReport, BrickReport, BrickRow
 
+_WEIGHT_MAX: Final = 1e9  # and as much below 1: placement divides weights by each other
 _POLL_S: Final = 0.5
 _POLL_SHARE: Final = 10  # so many times as long as a count takes is waited before the next
 _BALANCE_MOVES_MAX: Final = 10_000  # of an estimate; what is beyond them is in its sums
@@ -83,7 +83,7 @@ class BrickOperations:
             BadConfig, VolumeMismatch, BrickFault, NoSpace: it cannot become a brick.
         """
         _check_weight(weight)
-        check_absolute(folder)
+        await check_folder(folder)
         node = self.register.places.identity.node
         place = parse_domain(domain) if domain else self._own_domain(node)
         async with self.register.changing():
@@ -197,15 +197,22 @@ class BrickOperations:
         )
 
 
-def check_absolute(folder: Path) -> None:
-    """Raises BadConfig: the daemon has no folder of yours to begin at."""
+async def check_folder(folder: Path) -> None:
+    """Raises BadConfig: the daemon has no folder of yours to begin at, or there can be no such folder."""
     if not folder.is_absolute():
         raise BadConfig(f"folder {folder}: give it from the root, beginning with /")
+    try:
+        await trio.to_thread.run_sync(lambda: (folder.exists(), folder.resolve().exists()), abandon_on_cancel=True)
+    except (OSError, ValueError, RuntimeError) as error:  # pathlib's for a NUL, and for links in a circle
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise BadConfig(f"folder {folder} cannot be looked at ({reason}): name another") from error
 
 
 def _check_weight(weight: float) -> None:
-    if not (math.isfinite(weight) and weight > 0):
-        raise BadConfig(f"weight {weight:g}: give a number above 0; to take a brick out of service, drain it")
+    if not 1 / _WEIGHT_MAX <= weight <= _WEIGHT_MAX:
+        raise BadConfig(
+            f"weight {weight:g}: give {1 / _WEIGHT_MAX:g} to {_WEIGHT_MAX:g}; to take a brick out of service, drain it"
+        )
 
 
 def _drain_warning(cost: DrainCost) -> str:

@@ -19,7 +19,7 @@ from dwd.ports import BrickSpace
 from dwd.services.bricks.census import shards_on
 from dwd.services.metadata.snapshots import ShowProgress, Snapshots
 from dwd.services.upkeep.brick_checks import LossCost, check_removal, check_replacement, check_room, loss_cost, worst
-from dwd.services.upkeep.brick_operations import check_absolute
+from dwd.services.upkeep.brick_operations import check_folder
 from dwd.services.upkeep.brick_register import BrickRegister, working
 from dwd.services.upkeep.exposure import Exposed, Held
 from dwd.services.upkeep.healing import Healer
@@ -53,7 +53,7 @@ class BrickReplacing:
             TooSmall: the folder has less room than what the brick holds.
             BadConfig, VolumeMismatch, BrickFault, NoSpace: the folder cannot become a brick.
         """
-        check_absolute(folder)
+        await check_folder(folder)
         self.register.record(number)
         async with self.register.changing():
             begun = await self._has_begun(number, folder)

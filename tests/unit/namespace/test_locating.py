@@ -1,6 +1,7 @@
 """From paths to segments, and from segments back to files and their paths."""
 
 import errno
+import tracemalloc
 from collections import Counter
 
 import pytest
@@ -141,6 +142,19 @@ def test_paths_of_inodes(volume: Volume) -> None:
     for number, path in found.items():
         assert resolve(volume.state, path).number == number
     assert paths(volume.state, []) == {}
+
+
+def test_a_deep_path_takes_memory_by_its_length(volume: Volume) -> None:
+    """Whoever may write can make one; 5,000 directories deep it ended the daemon."""
+    number = ROOT
+    for _ in range(200):
+        number = volume.make(b"n" * 255, DIRECTORY, number).number
+    tracemalloc.start()
+    path = paths(volume.state, [number])[number]
+    peak = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert len(path) == 200 * 256
+    assert peak < 20 * len(path)
 
 
 def test_path_of_a_file_with_two_names(volume: Volume) -> None:

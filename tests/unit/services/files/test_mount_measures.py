@@ -76,3 +76,11 @@ def test_many_mounts_share_a_series() -> None:
     assert len(operations) == m.MOUNTS_MAX + 1
     assert operations[OTHER,] == 10
     assert series(measures, m.MOUNT_DIRTY)[OTHER,] == 70
+
+
+def test_no_report_makes_a_sum_that_cannot_be_told() -> None:
+    """Counts that rise and fall used to outgrow 64 bits, and whoever then asked for them ended the daemon."""
+    measures = MountMeasures(SystemClock(), 5.0)
+    for count in ((1 << 63) - 1, 0) * 4:
+        measures.tell(ONE, "/a", report(count, read_bytes=count, failed=count))
+    assert max(*measures.counts(["read"]), measures.totals().read, measures.totals().failed) < 1 << 63

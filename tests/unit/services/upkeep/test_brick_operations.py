@@ -67,7 +67,7 @@ async def test_add_takes_a_folder_in_and_balances(office: Office, tmp_path: Path
     await office.plant.check_bytes()
 
 
-@pytest.mark.parametrize("weight", [0.0, -1.0, float("nan"), float("inf")])
+@pytest.mark.parametrize("weight", [0.0, -1.0, 5e-324, 1e308, float("nan"), float("inf")])
 async def test_add_refuses_a_weight_that_is_none(office: Office, tmp_path: Path, weight: float) -> None:
     """Nothing is made."""
     with pytest.raises(BadConfig, match="weight"):
