@@ -11,7 +11,7 @@ from dwd.adapters.credentials import Credentials, trust_error
 from dwd.adapters.tls_stream import TlsStream
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.model.cluster import parse_address
-from dwd.model.errors import BadRequest, Unreachable
+from dwd.model.errors import BadConfig, BadRequest, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.units import KIB
 from dwd.wire.failures import revived
@@ -78,14 +78,16 @@ def check_welcome(body: bytes) -> int:
 
 
 async def _connected(whom: Whom, where: str) -> socket.socket:
-    address = parse_address(whom.address)
     try:
+        address = parse_address(whom.address)
         with trio.fail_after(CONNECT_S_MAX):
             found = await trio.open_tcp_stream(address.host, address.port)
     except trio.TooSlowError as error:
         raise Unreachable(f"{where}: no answer to a connection for {CONNECT_S_MAX:.0f} s") from error
     except OSError as error:
         raise Unreachable(f"{where}: {_reason(error)}") from error
+    except BadConfig as error:  # an older version has admitted it
+        raise Unreachable(f"{where}: {error}") from error
     return socket.socket(fileno=found.socket.detach())
 
 

@@ -14,6 +14,7 @@ from dwd.model.ids import NodeId
 from dwd.model.topology import HERE, Domain
 
 FIRST_NODE: Final = NodeId(1)  # the one that a volume is made on
+_LABEL_MAX: Final = 63
 _ADDRESS: Final = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]{1,253})):([0-9]{1,5})", re.ASCII)
 PORT_MAX: Final = 65_535
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", re.ASCII)
@@ -92,9 +93,14 @@ class Address:
         return self.host in {"localhost", "::1"} or self.host.startswith("127.")
 
 
+def is_host(name: str) -> bool:
+    """Whether its labels are as long as RFC 1035 allows: for others the resolver raises what is no OSError."""
+    return all(0 < len(label) <= _LABEL_MAX for label in name.removesuffix(".").split("."))
+
+
 def parse_address(text: str) -> Address:
     """Read HOST:PORT, or [IPv6]:PORT. Raises BadConfig: it is none."""
     found = _ADDRESS.fullmatch(text)
-    if found is None or not 1 <= int(found[3]) <= PORT_MAX:
+    if found is None or not 1 <= int(found[3]) <= PORT_MAX or not is_host(found[1] or found[2]):
         raise BadConfig(f"address {text!r} is not HOST:PORT (such as 10.0.0.5:7420, or [fd00::5]:7420)")
     return Address(found[1] or found[2], int(found[3]))

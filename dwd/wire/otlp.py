@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
+from dwd.model.cluster import is_host
 from dwd.model.errors import BadConfig
 from dwd.model.trace import Span
 
@@ -26,7 +27,9 @@ def parse_endpoint(text: str) -> SplitResult:
         port = found.port
     except ValueError as error:
         raise BadConfig(f"{text!r}: {error}") from error
-    sound = found.scheme in PORTS and found.hostname and port != 0 and not (found.username or found.fragment)
+    sound = (
+        found.scheme in PORTS and is_host(found.hostname or "") and port != 0 and not (found.username or found.fragment)
+    )
     if not sound or not text.isascii() or not text.isprintable() or " " in text:
         raise BadConfig(f"{text!r} is no address such as http://127.0.0.1:4318/v1/traces")
     return found

@@ -13,6 +13,7 @@ from dwd.model.cluster import (
 )
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BRICKS_PER_NODE_MAX, NodeId, brick_range
+from dwd.wire.otlp import parse_endpoint
 
 
 @pytest.mark.parametrize(
@@ -32,6 +33,15 @@ def test_what_is_no_address(text: str) -> None:
     """The refusal shows what was written."""
     with pytest.raises(BadConfig, match="HOST:PORT"):
         parse_address(text)
+
+
+@pytest.mark.parametrize("host", ["127..1", ".a", ".", "a..", "a" * 64, "[::..1]"])
+def test_a_host_that_the_resolver_would_raise_at(host: str) -> None:
+    """A node that joined under such a typo ended the leader, at each of its starts."""
+    with pytest.raises(BadConfig):
+        parse_address(f"{host}:1")
+    with pytest.raises(BadConfig):
+        parse_endpoint(f"http://{host}:1/")
 
 
 def test_anywhere() -> None:
