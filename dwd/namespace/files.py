@@ -10,7 +10,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from dwd.model.checks import invariant
-from dwd.model.ids import InodeNumber, SegmentId
+from dwd.model.ids import NO_BRICK, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.segment import Extent, Placed, Segment
@@ -158,6 +158,7 @@ def _keep_new_segment(state: State, segment: Segment | None, placed: list[Placed
         live = sum(p.length for p in placed)
         invariant(live <= segment.length, "N3", segment)
         state.put_segment(replace(segment, live=live))
+        state.weak_segments += segment.wanted is not None or NO_BRICK in segment.bricks
         if live:
             state.put_contents(segment.id, tuple(placed))
 

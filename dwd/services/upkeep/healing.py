@@ -86,15 +86,20 @@ class Healer:
                     await self._rest(changed, failures)
                 await trio.sleep(_SETTLE_S)
 
-    def _failures(self) -> int:
-        """Rises when a write went on without a brick."""
-        return self._segments.counters.shards_failed
+    def _failures(self) -> tuple[int, int]:
+        """Changes when a write went on without a brick: here, or on any node, of which only the log tells."""
+        return self._segments.counters.shards_failed, self._metadata.state.weak_segments
 
-    async def _rest(self, changed: trio.Event, failures: int) -> None:
+    def _has_news(self, before: tuple[int, int]) -> bool:
+        """While the bricks are too few all that is written is weak, and another round would find nothing to do."""
+        here, anywhere = self._failures()
+        return self._woken or here != before[0] or (anywhere != before[1] and not self._tally.too_few_bricks)
+
+    async def _rest(self, changed: trio.Event, failures: tuple[int, int]) -> None:
         """Until the next round: bricks changed, shards were left out, a grace is over, or it is time."""
         seconds = _RETRY_S if self._tally.is_unfinished else _PERIOD_S
         end = trio.current_time() + min(seconds, max(0.0, self._diagnostician.next_grace_s()))
-        while trio.current_time() < end and failures == self._failures() and not self._woken:
+        while trio.current_time() < end and not self._has_news(failures):
             with trio.move_on_after(min(_LOOK_S, end - trio.current_time())):
                 await changed.wait()
                 return
