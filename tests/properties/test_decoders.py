@@ -23,6 +23,7 @@ _ELSEWHERE: Final = {
     "dwfs.mounts._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
     "dwd.adapters.mounted_paths._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
     "dwfs.mount_helper.parse": "argparse; what it hands on are the mount options",
+    "dwfs.cli._parser": "argparse; what it hands on are the mount options",
     "dwd.services.upkeep.protecting.Protecting._parse": "parse_protection",
     "dwd.codec.join_token.encode_token": "bytes of our own encoder, into text",
     "dwd.adapters.metrics_tls.MetricsTls._made": "a certificate that was made just now",
