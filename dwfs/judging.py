@@ -25,7 +25,7 @@ _SHOWN_MAX: Final = 5
 _TOLD_S: Final = 0.0005  # of a cause
 _DATA: Final = frozenset({"", ROOM, "Read", "Store"})  # what a slow brick can hold up
 _STANDS_OUT: Final = 2.0  # times the next one: a brick that alone fills the write buffer
-_TURNS_S: Final = 0.1  # that a thread may wait for a core, and for the interpreter, around one call of a disk
+_TURNS_S: Final = 1.0  # that a thread may wait for a core, and for the interpreter, around one call of a disk
 _EXPLAINING: Final[tuple[Awaited, ...]] = ("brick", "log", "region", "node", "recall")
 # recall is the last: who gives up its caches sends what is dirty, and waits for the others
 

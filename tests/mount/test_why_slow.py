@@ -164,13 +164,13 @@ def test_no_core_is_free(volume: Volume) -> None:
             os.sched_setaffinity(other.pid, {core})
         end = time.monotonic() + 5
         while time.monotonic() < end:
-            durably(volume.path / "file")
+            os.statvfs(volume.path)  # asks the daemon and no disk, which may really be slow behind other tests
     finally:
         for other in others:
             other.kill()
             other.wait()
     said = why(volume.path)
-    assert said["cause"] == "cpu", said
+    assert said["cause"] == "cpu", json.dumps(said)
 
 
 def test_a_mount_whose_caches_are_taken_back(volume: Volume) -> None:
