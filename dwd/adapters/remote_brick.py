@@ -1,8 +1,8 @@
 """Bricks of another node: the port Brick over connections to its daemon.
 
 Rules: calls block, so they are made in threads; each is over in a bounded time. A daemon that cannot be reached is a
-BrickFault that says nothing against the brick (its cause is EHOSTUNREACH), and is found to be so once, not by everybody
-who asks. What was read is checked once more here.
+BrickFault that says nothing against the brick (its cause is EHOSTUNREACH), and where that takes time it is found to be
+so once, not by everybody who asks. What was read is checked once more here.
 """
 
 import errno
@@ -150,15 +150,17 @@ class BrickLines:
         except DwError as failure:
             with self._lock:
                 self._used.remove(context)
-            self._note(str(failure), _REFUSED_S if isinstance(failure, Refusal) else _SHUN_S)
+            self._note(failure)
             raise BrickFault(str(failure)) from _no_route(str(failure))
-        self._note("")
+        self._note(None)
         return line
 
-    def _note(self, problem: str, shun_s: float = 0.0) -> None:
+    def _note(self, failure: DwError | None) -> None:
+        """That nobody listens is known in no time, so each may ask: a daemon that restarts is used when it is back."""
+        is_shunned = failure is not None and not isinstance(failure.__cause__, ConnectionError)
         with self._lock:
-            self._problem = problem
-            self._shunned_until = monotonic() + shun_s
+            self._problem = str(failure) if is_shunned else ""
+            self._shunned_until = monotonic() + (_REFUSED_S if isinstance(failure, Refusal) else _SHUN_S)
 
     def _greeted(self, address: str, where: str, context: ssl.SSLContext) -> BlockingLine:
         credentials = self._credentials

@@ -303,11 +303,4 @@ def test_a_node_that_is_away_says_nothing_against_its_bricks(remote: Subject) ->
         assert isinstance(caught.value.__cause__, OSError)
         assert caught.value.__cause__.errno == 113
     remote.node = Node(remote.cluster, remote.directory)
-    for _ in range(300):
-        try:
-            assert remote.brick.read(SEGMENT, INDEX, 0, 10, wait=True) == body[:10]
-            break
-        except BrickFault:
-            threading.Event().wait(0.01)
-    else:
-        raise AssertionError("it did not come back")
+    assert remote.brick.read(SEGMENT, INDEX, 0, 10, wait=True) == body[:10]

@@ -131,6 +131,7 @@ class Healer:
         Of the others now and then: files may vanish, or a disk be exchanged for an older copy of it, under a
         superblock that stays right.
         """
+        self._forget_unreadable_if_a_brick_came()
         for number, brick in list(self._segments.bricks.items()):
             appearances = self._bricks.appearances(number)
             known, taken = self._censused.get(number, (None, 0.0))
@@ -144,6 +145,13 @@ class Healer:
             self._resynced += len(census) if known not in {None, appearances} else 0
             self._diagnostician.censuses[number] = census
             self._censused[number] = appearances, trio.current_time()
+
+    def _forget_unreadable_if_a_brick_came(self) -> None:
+        """It may have what they lacked. What else is wrong with them only a census of all bricks finds again."""
+        known = {number: appearance for number, (appearance, _) in self._censused.items()}
+        if self._unreadable and any(known.get(one) != self._bricks.appearances(one) for one in self._segments.bricks):
+            self._unreadable.clear()
+            self._censused = {number: (appearance, float("-inf")) for number, appearance in known.items()}
 
     def _chunks(self) -> Iterator[list[Segment]]:
         """All segments that there are now; those that are written meanwhile are not met."""

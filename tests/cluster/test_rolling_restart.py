@@ -1,0 +1,30 @@
+"""One node after the other goes and comes, each as soon as the one before is back: no reader may notice."""
+
+import random
+
+import pytest
+
+from tests.cluster.machines import Cluster
+from tests.mount.volume import wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+
+_RESTARTS = 6
+
+
+def test_a_node_that_has_just_come_back_is_read(three: Cluster) -> None:
+    """For up to three seconds its bricks used to count as away, and with the next node gone that was EIO."""
+    reader, *others = three.machines
+    contents = [random.Random(number).randbytes(300_000) for number in range(_RESTARTS)]
+    path = reader.mount()
+    wait_until(lambda: not reader.ask("health", check=False)["codes"], "all bricks take shards")
+    for number, content in enumerate(contents):
+        (path / str(number)).write_bytes(content)
+    reader.unmount()  # nothing of it stays in the kernel's cache
+    reader.mount()
+    for number, content in enumerate(contents):
+        machine = others[number % 2]
+        machine.kill()
+        assert (path / str(number)).read_bytes() == content
+        machine.serve()
+    three.wait_for_soundness()

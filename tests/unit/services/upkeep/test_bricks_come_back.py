@@ -1,0 +1,38 @@
+"""What could not be read is not held to be lost once its bricks are back."""
+
+from pathlib import Path
+
+import pytest
+
+from dwd.model.errors import SegmentLost
+from tests.unit.services.plant import LENGTH, Plant
+
+
+async def test_a_reader_looks_for_bricks_before_it_gives_up(tmp_path: Path) -> None:
+    """Nobody else has looked since one came back."""
+    plant = Plant(tmp_path)
+    segment = await plant.write(plant.make(b"file"))
+    content = bytes(await plant.segments.read(segment, 0, LENGTH))
+    for number in segment.bricks[:3]:
+        plant.path(number).rename(tmp_path / f"aside-{number}")
+        assert not await plant.bricks.inspect(number)
+    with pytest.raises(SegmentLost):
+        await plant.segments.read(segment, 0, LENGTH)
+    (tmp_path / f"aside-{segment.bricks[1]}").rename(plant.path(segment.bricks[1]))
+    assert await plant.segments.read(segment, 0, LENGTH) == content
+
+
+async def test_the_healer_tries_again_when_a_brick_comes(tmp_path: Path) -> None:
+    """It used to pass the segment over for ten minutes."""
+    plant = Plant(tmp_path)
+    segment = await plant.write(plant.make(b"file"))
+    plant.shard(segment.id, 0).unlink()
+    for number in segment.bricks[1:3]:
+        await plant.hide(number)
+    await plant.healer.heal()
+    assert plant.healer.status().unreadable == (segment.id,)
+    for number in segment.bricks[1:3]:
+        await plant.bring_back(number)
+    await plant.healer.heal()
+    assert not plant.healer.status().unreadable
+    await plant.check_whole()
