@@ -47,6 +47,7 @@ _POLL_S: Final = 0.05
 _FSCK_EVERY_S: Final = 0.3  # a process, and a walk over everything
 _BRICKS: Final = 2  # of each node
 _STOP_S_MAX: Final = 60.0
+_SWEPT_S_MAX: Final = 140.0  # what a killed leader was writing: a minute until the sweep, and a minute of grace
 _LOOK_S: Final = 2  # for an answer of a daemon's own socket
 _PORTS: Final = range(10_000, 32_000)  # below those that the kernel gives to connections
 _GIVEN_PORTS: Final = set[int]()
@@ -281,8 +282,13 @@ class Cluster:
             found: int = report.get("findings_total", 1)
             return found
 
+        def strays() -> int:
+            return sum(finding["code"] == "stray-shard" for finding in report.get("findings", ()))
+
         try:
-            wait_until(lambda: findings() == 0, "fsck finds nothing", seconds)
+            wait_until(lambda: findings() == strays(), "fsck finds no more than stray shards", seconds)
+            if strays():
+                wait_until(lambda: findings() == 0, "fsck finds nothing", _SWEPT_S_MAX)
         except AssertionError as error:
             raise AssertionError(f"{error}: {report}") from None
 
