@@ -157,7 +157,7 @@ class BrickLines:
 
     def _note(self, failure: DwError | None) -> None:
         """That nobody listens is known in no time, so each may ask: a daemon that restarts is used when it is back."""
-        is_shunned = failure is not None and not isinstance(failure.__cause__, ConnectionError)
+        is_shunned = failure is not None and not isinstance(failure.__cause__, ConnectionError | ssl.SSLEOFError)
         with self._lock:
             self._problem = str(failure) if is_shunned else ""
             self._shunned_until = monotonic() + (_REFUSED_S if isinstance(failure, Refusal) else _SHUN_S)

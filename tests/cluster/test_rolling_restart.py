@@ -1,10 +1,10 @@
-"""One node after the other goes and comes, each as soon as the one before is back: no reader may notice."""
+"""One node after the other goes and comes, each as soon as the one before is back: nobody may notice."""
 
 import random
 
 import pytest
 
-from tests.cluster.machines import Cluster
+from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
@@ -28,3 +28,21 @@ def test_a_node_that_has_just_come_back_is_read(three: Cluster) -> None:
         assert (path / str(number)).read_bytes() == content
         machine.serve()
     three.wait_for_soundness()
+
+
+def test_a_node_that_has_just_come_back_is_written_to(three: Cluster) -> None:
+    """All shards of a segment used to go to the writer's own node."""
+    writer, *others = three.machines
+    path = writer.mount()
+    wait_until(lambda: not writer.ask("health", check=False)["codes"], "all bricks take shards")
+    for number in range(_RESTARTS):
+        going, staying = others[number % 2], others[1 - number % 2]
+        before = _segments(staying)
+        going.kill()
+        (path / str(number)).write_bytes(random.randbytes(300_000))  # durable when it is closed
+        assert _segments(staying) - before
+        going.serve()
+
+
+def _segments(machine: Machine) -> set[str]:
+    return {path.stem for brick in machine.bricks for path in brick.glob("shards/*/*")}

@@ -29,7 +29,7 @@ from dwd.services.timing.beats import until_next_beat
 _T = TypeVar("_T")
 
 _PERIOD_S: Final = 1.0
-_FAR_PERIOD_S: Final = 3.0  # of bricks of other nodes: their own look each second, and a question costs both some work
+_FAR_PERIOD_S: Final = 2.5  # so each third beat, of bricks of other nodes: a question costs both some work
 _PERIOD_S_MIN: Final = 0.05  # between two rounds, however many errors there are
 _ANSWER_S_MAX: Final = 5.0  # to a probe: a brick that takes longer counts as gone
 _PROBES_MAX: Final = 8  # threads; one that hangs keeps its thread until the disk answers
@@ -331,8 +331,8 @@ class Bricks:
         place.look = ended = trio.Event()
         try:
             await self._look_bounded(place)
+            place.looked = began  # one that was cancelled has seen nothing
         finally:
-            place.looked = began
             place.look = None
             ended.set()
 
@@ -354,9 +354,8 @@ class Bricks:
             self._vanish(place, Condition.FAULTED, f"it has not answered for {_ANSWER_S_MAX:.0f} s")
 
     async def _in_thread(self, place: _Place, function: Callable[[], _T]) -> _T:
-        place.hangs = True
-
         def perform() -> _T:
+            place.hangs = True  # not before: a call that is cancelled while it waits for a thread never gets one
             try:
                 return function()
             finally:

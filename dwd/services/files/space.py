@@ -66,6 +66,7 @@ class SpaceKeeper:
         self._metadata_free = 0
         self._available = 0
         self._settled_total = 0
+        self._outdated = bricks.changed
         self.room()
         self._count()
 
@@ -77,6 +78,9 @@ class SpaceKeeper:
         """
         now = trio.current_time()
         self._look(now)
+        if self._outdated.is_set():  # the first store after a roomy brick came back must not be refused
+            self._outdated = self._bricks.changed
+            self._count()
         if now - self._asked_at > (_FRESH_S if self._available < _PLENTY_BYTES else _FRESH_WITH_PLENTY_S):
             self._asked_at = now
             self._asked.set()

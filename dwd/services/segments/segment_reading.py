@@ -23,13 +23,13 @@ from dwd.placement.nearness import Reach, nearest_copy, nearest_first
 from dwd.ports import Brick
 from dwd.services.bricks.brick_calls import UNREADABLE, BrickCalls, ShardRead
 from dwd.services.bricks.bricks import Bricks
+from dwd.services.bricks.seeking import seek
 from dwd.services.segments.computed_shards import ComputedShards
 from dwd.services.segments.hedging import Hedging
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.timing.allowance import allowing
 
 _ANSWER_S_MAX: Final = 5.0  # of a brick, when no hedge is allowed any more
-_LOOK_S_MAX: Final = 1.0  # for bricks that count as away: a machine that is gone does not even refuse
 _INLINE_BYTES_MAX: Final = 32 * 1024  # of a range: computing that takes less time than a thread
 
 OnDamage = Callable[[SegmentId, ShardIndex], None]
@@ -85,23 +85,18 @@ class SegmentReader:
         problems: list[str] = []
         pieces: list[Buffer] = []
         for part in shard_ranges(at, length, shard_length):
+            away = [number for number in segment.bricks if number not in self._online]
             piece = await self._read_part(segment, part, problems)
-            if piece is None and await self._finds_a_brick(segment):
-                piece = await self._read_part(segment, part, problems)
+            if piece is None:
+                await seek(self._bricks, away)
+                if any(number in self._online for number in away):
+                    piece = await self._read_part(segment, part, problems)
             if piece is None:
                 raise lost(segment, problems)
             pieces.append(piece)
         self._counters.reads += 1
         self._counters.bytes_read += length
         return joined(pieces)
-
-    async def _finds_a_brick(self, segment: Segment) -> bool:
-        """Whether one that counted as away is back: in a rolling restart the next node goes before anybody looked."""
-        away = set(segment.bricks) - self._online.keys()
-        async with allowing(_LOOK_S_MAX), trio.open_nursery() as nursery:
-            for number in away:
-                nursery.start_soon(self._bricks.inspect, number)
-        return not away.isdisjoint(self._online)
 
     def _nearest(self, segment: Segment, part: ShardRange) -> ShardRange:
         """Where these bytes are best read from."""

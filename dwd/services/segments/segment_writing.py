@@ -22,6 +22,7 @@ from dwd.model.segment import Segment
 from dwd.placement.rendezvous import Chooser
 from dwd.services.bricks.brick_calls import BrickCalls, ShardWrite
 from dwd.services.bricks.bricks import Bricks, Condition
+from dwd.services.bricks.seeking import FarSeeker
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.timing.allowance import Allowance, allowing
 
@@ -83,6 +84,7 @@ class SegmentWriter:
         self._bricks = bricks
         self._calls = calls
         self._counters = counters
+        self._seeker = FarSeeker(bricks)
         # Segments that are at the disks together end together, for they share the flushes. With none encoded and ready
         # behind them the disks would rest (ADR 7). No brick is late for one that waits here.
         self._at_disks = trio.CapacityLimiter(FLIGHTS_MAX // 2)
@@ -97,6 +99,7 @@ class SegmentWriter:
         avoided: set[BrickId] = set()
         full = False
         for _ in range(_TRIES_MAX):
+            await self._seeker.seek(avoided)
             placement = self._place(segment, wanted, avoided, full=full)
             image = await self._encode(segment, placement.protection, buffer, length)
             attempt = _Try(placement)

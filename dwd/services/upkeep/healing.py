@@ -65,6 +65,7 @@ class Healer:
         self._diagnostician = Diagnostician(self._bricks, grace_s)
         self._censused: dict[BrickId, tuple[int, float]] = {}  # which appearance, and when
         self._unreadable: dict[SegmentId, float] = {}
+        self._latest_appearance = 0
         self._tally = Tally()
         self._active = False
         self._upgraded = 0
@@ -148,10 +149,11 @@ class Healer:
 
     def _forget_unreadable_if_a_brick_came(self) -> None:
         """It may have what they lacked. What else is wrong with them only a census of all bricks finds again."""
-        known = {number: appearance for number, (appearance, _) in self._censused.items()}
-        if self._unreadable and any(known.get(one) != self._bricks.appearances(one) for one in self._segments.bricks):
+        latest = max(map(self._bricks.appearances, self._segments.bricks), default=0)
+        if latest > self._latest_appearance and self._unreadable:
             self._unreadable.clear()
-            self._censused = {number: (appearance, float("-inf")) for number, appearance in known.items()}
+            self._censused = {number: (known, float("-inf")) for number, (known, _) in self._censused.items()}
+        self._latest_appearance = max(latest, self._latest_appearance)
 
     def _chunks(self) -> Iterator[list[Segment]]:
         """All segments that there are now; those that are written meanwhile are not met."""

@@ -241,3 +241,16 @@ async def test_figures_are_younger_where_room_is_short(
     mock_clock.jump(0.6)
     space.room()
     assert space._asked.is_set()
+
+
+async def test_a_brick_that_comes_back_counts_at_once(tmp_path: Path, disks: Disks) -> None:
+    """The other is full, and nobody has measured since."""
+    disks.free[1] = 0
+    bricks, _ = make(tmp_path, 2)
+    (tmp_path / "2").rename(tmp_path / "aside")
+    assert not await bricks.inspect(TWO)
+    space = await keeper(bricks, disks)
+    assert space.room().available == 0
+    (tmp_path / "aside").rename(tmp_path / "2")
+    assert await bricks.inspect(TWO)
+    assert space.room().available > GIB

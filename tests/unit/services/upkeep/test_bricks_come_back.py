@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+import trio
 
 from dwd.model.errors import SegmentLost
 from tests.unit.services.plant import LENGTH, Plant
@@ -36,3 +37,14 @@ async def test_the_healer_tries_again_when_a_brick_comes(tmp_path: Path) -> None
     await plant.healer.heal()
     assert not plant.healer.status().unreadable
     await plant.check_whole()
+
+
+async def test_a_look_that_is_cancelled_is_not_the_last(tmp_path: Path) -> None:
+    """It never had a thread, and the brick used to count as hanging for ever."""
+    plant = Plant(tmp_path)
+    number = min(plant.bricks.online())
+    await plant.hide(number)
+    with trio.move_on_after(0):
+        await plant.bricks.inspect(number)
+    await plant.bring_back(number)
+    assert number in plant.bricks.online()
