@@ -21,7 +21,7 @@ import fcntl
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Self
 
@@ -203,8 +203,15 @@ class DataFolder:
         return BrickSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device)
 
     def wal_bytes(self) -> int:
-        """Bytes of the log's files."""
-        return sum(file.stat().st_size for file in self.wal.glob("*.wal"))
+        """Bytes of the log's files. Raises StoreFailed."""
+        total = 0
+        try:
+            for file in self.wal.glob("*.wal"):
+                with suppress(FileNotFoundError):  # a thread removes old ones meanwhile
+                    total += file.stat().st_size
+        except OSError as error:
+            raise StoreFailed(f"{self.wal}: {error.strerror}") from error
+        return total
 
 
 @attrs.frozen

@@ -6,6 +6,7 @@ and who asks for nothing makes room for who comes (dwd.gateways.places).
 A page that goes on and on waits for its reader: nothing is kept for one that lags behind.
 """
 
+import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from http import HTTPStatus
 from typing import Final, Protocol
@@ -16,8 +17,10 @@ import trio
 
 from dwd.gateways.attending import Accepting, attend
 from dwd.gateways.places import Place, Places
-from dwd.model.errors import NotTrusted, Unreachable
+from dwd.model.errors import DwError, Fault
 from dwd.model.units import KIB
+
+_log = logging.getLogger(__name__)
 
 CONNECTIONS_MAX: Final = 32  # the next takes the place of who asks for nothing, or is closed at once
 _HEAD_BYTES_MAX: Final = 16 * KIB  # of a request: 431
@@ -81,8 +84,8 @@ async def serve_http(listener: Listener, answer: Answer, posts: Collection[str] 
         try:
             async with stream:
                 await _Connection(await listener.secure(stream), place, answer, posts).run()
-        except (Unreachable, NotTrusted):
-            return  # who it is would not understand a word of ours
+        except DwError as failure:  # of a handshake, or in the midst of a page that goes on: no status can be sent
+            _log.debug("a connection for pages ends: %s", failure)
 
     await attend(listener, serve_one, lambda _: places)
 
@@ -155,7 +158,11 @@ class _Connection:
         if method not in allowed:
             return attrs.evolve(plain(HTTPStatus.METHOD_NOT_ALLOWED), headers=(("Allow", ", ".join(allowed)),))
         headers = {name.decode("ascii"): value.decode("latin-1") for name, value in request.headers}
-        return await self._answer(Asked(path, headers, method))
+        try:
+            return await self._answer(Asked(path, headers, method))
+        except Fault as fault:
+            _log.warning("a page cannot be made: %s", fault)
+            return plain(HTTPStatus.INTERNAL_SERVER_ERROR, f"{fault.code}: see the daemon's log")
 
     async def _send(self, page: Page, *, with_body: bool) -> None:
         length = ("Content-Length", str(len(page.body)))

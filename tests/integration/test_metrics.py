@@ -111,3 +111,11 @@ def test_dashboards_and_rules_are_written(tmp_path: Path) -> None:
     checked = subprocess.run([promtool, "check", "rules", files[-1]], capture_output=True, text=True, check=False)
     assert checked.returncode == 0, checked.stdout + checked.stderr
     assert dwd("metrics", "write", files[0], "--json").error["code"] == "store-failed"
+
+
+def test_a_file_of_the_log_goes_while_it_is_counted(daemon: Daemon) -> None:
+    """A link to nothing is listed, and then not there. That used to end the daemon."""
+    gone = daemon.data / "wal" / "gone.wal"
+    gone.symlink_to("nothing")
+    assert "dwfs_build_info" in scrape(daemon.data)
+    gone.unlink()

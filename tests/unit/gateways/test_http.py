@@ -10,6 +10,7 @@ import trio.testing
 
 from dwd.gateways import http
 from dwd.gateways.http import Asked, Flow, Page, plain, serve_http
+from dwd.model.errors import StoreFailed
 
 _GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
@@ -39,6 +40,8 @@ class Port:
         """Everything is found; what is below /flow goes on for ever."""
         self.asked.append(asked)
         await self.hold.wait()
+        if asked.path == "/fault":
+            raise StoreFailed("the disk is gone")
         if asked.path == "/flow":
             return Flow(self.part, "text/event-stream", self.end)
         return plain(HTTPStatus.OK, asked.path)
@@ -95,6 +98,7 @@ async def test_one_connection_carries_many_requests(port: Port) -> None:
         (b"GET / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello", b"413"),
         (b"GET / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", b"413"),
         (b"GET / HTTP/1.1\r\n\r\n", b"400"),
+        (b"GET /fault HTTP/1.1\r\nHost: h\r\n\r\n", b"500"),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n", b"400"),
         (b"GET / HTTP/1.1\r\nHost: h\r\nX: " + b"x" * 20_000, b"431"),
         (b"CONNECT h:1 HTTP/1.1\r\nHost: h\r\n\r\n", b"405"),
