@@ -1,8 +1,8 @@
 """Mutual TLS for the pages by which a node is watched, by certificates of the cluster's own authority.
 
 Rules: who reads shows a certificate for reading figures, which no node takes for a node's; what the node shows has the
-name SERVER_NAME, for programs that know a server by its name. It is made anew each RENEW_S, and its key is never on
-a disk. A node without the authority's key (a witness) cannot serve so.
+name SERVER_NAME, for programs that know a server by its name. It is made anew each RENEW_S and when another authority
+signs, and its key is never on a disk. A node without the authority's key (a witness) cannot serve so.
 """
 
 import os
@@ -36,14 +36,22 @@ class MetricsTls:
     def __init__(self, data: Path, volume: VolumeId, clock: WallClock) -> None:
         """Raises BadConfig: this node has no certificates to give; CorruptIdentity: it cannot read them."""
         self._authority = authority_of(data, volume, clock)
+        self._data = data
         self._volume = volume
         self._clock = clock
         self._made_at = monotonic()
         self._context = self._made()
 
     async def secure(self, stream: trio.SocketStream) -> trio.abc.Stream:
-        """Do the handshake. What fails leaves the stream to be closed. Raises Unreachable, NotTrusted."""
-        if monotonic() - self._made_at > RENEW_S:
+        """Do the handshake. What fails leaves the stream to be closed.
+
+        Raises:
+            Unreachable, NotTrusted: of who asks.
+            BadConfig, CorruptIdentity: see authority_of().
+        """
+        authority = await trio.to_thread.run_sync(authority_of, self._data, self._volume, self._clock)
+        if authority != self._authority or monotonic() - self._made_at > RENEW_S:
+            self._authority = authority
             self._context, self._made_at = self._made(), monotonic()
         secured = trio.SSLStream(stream, self._context, server_side=True, https_compatible=True)
         try:

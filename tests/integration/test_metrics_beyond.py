@@ -122,6 +122,20 @@ def test_mutual_tls(node: Daemon, tmp_path: Path) -> None:
     assert "Traceback" not in node.log()
 
 
+def test_a_new_authority(node: Daemon, tmp_path: Path) -> None:
+    """Without a restart its certificates read, and those of the old one do not."""
+    wait_until(lambda: json.loads(dwd("status", "--data", node.data, "--json").out)["metrics"])
+    address = json.loads(dwd("status", "--data", node.data, "--json").out)["metrics"]
+    port = int(address.rpartition(":")[2].partition("/")[0])
+    old, new = tmp_path / "old", tmp_path / "new"
+    for command in (("metrics", "certificate", old), ("ca", "rotate", "--yes"), ("metrics", "certificate", new)):
+        assert dwd(*command, "--data", node.data).code == 0
+    for keys in (old, new):
+        context = ssl.create_default_context(cafile=str(new / "ca.pem"))
+        context.load_cert_chain(keys / "metrics.pem", keys / "metrics.key")
+        assert (b"dwfs_build_info" in _over_tls(port, context, "/metrics")) == (keys is new)
+
+
 def _over_tls(port: int, context: ssl.SSLContext, path: str) -> bytes:
     """What comes back; nothing where the connection is ended."""
     try:
