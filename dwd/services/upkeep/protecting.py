@@ -54,6 +54,7 @@ class Protecting:
     snapshots: Snapshots
     default: Protection  # the volume's
     rate: Callable[[], Rate]
+    _paths: dict[InodeNumber, bytes] = attrs.field(factory=dict, init=False)  # of conversions, as they were found last
 
     # ---- what an operator asks ----
 
@@ -127,14 +128,24 @@ class Protecting:
 
     def conversions(self) -> tuple[ConversionProgress, ...]:
         """All that are not done."""
-        return tuple(_progress(self._name(one.number), one) for one in self.converter.status())
+        found = self.converter.status()
+        self._paths = {one.number: self._paths[one.number] for one in found if one.number in self._paths}
+        return tuple(_progress(self._name(one.number), one) for one in found)
 
     def _name(self, number: InodeNumber) -> str:
         """A directory's path; to find a file's would take a walk through everything."""
         inode = self._state.find_inode(number)
         if inode is None or not inode.is_directory:
             return f"inode {number}"
-        return shown_name(paths(self._state, [number]).get(number, b"?"))
+        if not self._is_where_it_was(number):  # every scrape asks, and finding a path reads all directories above
+            self._paths[number] = paths(self._state, [number]).get(number, b"?")
+        return shown_name(self._paths[number])
+
+    def _is_where_it_was(self, number: InodeNumber) -> bool:
+        try:
+            return number in self._paths and resolve(self._state, self._paths[number]).number == number
+        except NamespaceRefusal:
+            return False
 
     # ---- from here on its own business ----
 

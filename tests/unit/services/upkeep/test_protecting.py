@@ -2,13 +2,17 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import trio
 
 from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, Refusal
+from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
+from dwd.namespace.commands import Rename
+from dwd.namespace.locating import paths
 from dwd.wire.reports_protection import ProtectReport
 from dwd.wire.verbs_protection import ProtectRequest
 from tests.unit.services.office import Office
@@ -185,3 +189,13 @@ async def test_what_is_written_now(office: Office) -> None:
         assert office.protecting.now(Protection(4, 2)).width == 7 - number
         await office.plant.hide(number)
     assert office.protecting.now(Protection(4, 2)) == Protection(4, 2)
+
+
+async def test_the_path_of_a_conversion_is_searched_once(office: Office) -> None:
+    """And again when it was renamed."""
+    await protect(office, "/top", "Replica3")
+    with mock.patch("dwd.services.upkeep.protecting.paths", wraps=paths) as search:
+        assert [office.protecting.conversions()[0].path for _ in range(3)] == ["/top"] * 3
+        assert search.call_count == 1
+    office.plant.do(Rename(ROOT, b"top", ROOT, b"moved"))
+    assert office.protecting.conversions()[0].path == "/moved"
