@@ -15,12 +15,12 @@ import trio
 
 from dwd.gateways.dashboard import ROOT, Dashboard
 from dwd.gateways.http import Asked, Flow, Page, plain
+from dwd.model.cluster import Address
 from dwd.wire.metric import Reading
 
 METRICS_PATH: Final = "/metrics"
 ALIVE_PATH: Final = "/healthz"  # the process answers
 READY_PATH: Final = "/readyz"  # and serves files
-_NAMES: Final = frozenset({"localhost", "127.0.0.1", "[::1]"})
 
 
 @attrs.frozen
@@ -35,7 +35,7 @@ class Observation:
 
     async def answer(self, asked: Asked) -> Page | Flow:
         """The page of a path."""
-        if self.is_local and _host(asked) not in _NAMES:
+        if self.is_local and not Address(_host(asked), 0).is_loopback:
             return plain(HTTPStatus.MISDIRECTED_REQUEST, "this address is localhost: ask for it by that name")
         if asked.path == ALIVE_PATH:
             return plain(HTTPStatus.OK, "alive")
@@ -77,4 +77,4 @@ def _page(readings: Sequence[Reading], accept: str) -> tuple[bytes, str]:
 def _host(asked: Asked) -> str:
     """Without the port."""
     host = asked.headers.get("host", "")
-    return host.partition("]")[0] + "]" if host.startswith("[") else host.partition(":")[0]
+    return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]

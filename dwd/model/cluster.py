@@ -16,6 +16,7 @@ from dwd.model.topology import HERE, Domain
 FIRST_NODE: Final = NodeId(1)  # the one that a volume is made on
 _LABEL_MAX: Final = 63
 _ADDRESS: Final = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]{1,253})):([0-9]{1,5})", re.ASCII)
+_LOOPBACK: Final = re.compile(r"127(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}")
 PORT_MAX: Final = 65_535
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", re.ASCII)
 
@@ -90,7 +91,7 @@ class Address:
     @property
     def is_loopback(self) -> bool:
         """Whether only this machine reaches it."""
-        return self.host in {"localhost", "::1"} or self.host.startswith("127.")
+        return self.host in {"localhost", "::1"} or _LOOPBACK.fullmatch(self.host) is not None
 
 
 def is_host(name: str) -> bool:

@@ -60,7 +60,7 @@ async def test_openmetrics_when_it_is_asked_for() -> None:
     assert b"# UNIT dwfs_room_bytes bytes" in page.body
 
 
-@pytest.mark.parametrize("host", ["localhost:9", "127.0.0.1", "[::1]:9"])
+@pytest.mark.parametrize("host", ["localhost:9", "127.0.0.1", "127.0.0.2:9", "[::1]:9"])
 async def test_names_of_this_machine(host: str) -> None:
     """All by which a program of this machine would ask."""
     assert (await ask(host=host)).status is HTTPStatus.OK
