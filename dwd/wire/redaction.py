@@ -36,6 +36,7 @@ _PATTERNS: Final = (
     r"(?i:\b(?:Bearer|Basic) +[^\s\"']+)",
     r"(?<=://)[^/\s@]+(?=@)",  # a user and a password before a host
     r"(?<=/ui/#)[^\s\"']+",  # the login of `dwd ui`
+    r"(?<=\S\?)[\w.-]+=[^\s\"']+",  # the query of an address: collectors of traces take their keys there
 )
 _NUMBER: Final = re.compile(
     r"[+-]?\d[\d.,:+\-TZ%/]*(?:(?:a|b|rc|post|dev)\d+|ns|us|ms|s|m|h|d|B|[KMGTP]iB|%)?|0x[0-9a-f]{1,4}"
@@ -126,6 +127,9 @@ class Redactor:
             return self._path(token)
         if _HEX.fullmatch(token) and not token.isdigit():
             return self._pseudonym("id", token)
+        network, slash, bits = token.partition("/")
+        if bits.isdigit() and (address := self._address(network)):
+            return address + slash + bits
         if self._stays(token):
             return token
         return self._path(token, self._stays) if "/" in token else self._pseudonym("name", token)

@@ -27,6 +27,7 @@ def redactor(*secrets: str, hide: bool = True, names: tuple[str, ...] = ()) -> R
         ("serving volume from the node: error", "serving volume from the node: error"),
         ("brick 3 of 10, 4+2, 12.5s, 64MiB, 99%, 0.1.0rc1", "brick 3 of 10, 4+2, 12.5s, 64MiB, 99%, 0.1.0rc1"),
         ("2026-11-24 03:08:40,123 2026-11-24T03:08:40.1+00:00", "2026-11-24 03:08:40,123 2026-11-24T03:08:40.1+00:00"),
+        ("from 10.1.2.3/24", "from address-1/24"),
         ("bob bob alice", "name-1 name-1 name-2"),
         ("cannot open /srv/a: /srv/b.", "cannot open /name-1/name-2: /name-1/name-3."),
         ("from 10.1.2.3:80 and 10.1.2.3", "from address-1:80 name-1 address-1"),
@@ -90,3 +91,8 @@ def test_secrets_never_stay(hide: bool) -> None:
             assert secret not in shown
     if not hide:
         assert one.text("short names stay, " + "correct-horse-battery") == f"short names stay, {HIDDEN}"
+
+
+def test_a_key_in_an_address_is_a_secret() -> None:
+    """Also where names stay."""
+    assert redactor(hide=False).text("https://c.example/v1?key=abc&b=c is") == f"https://c.example/v1?{HIDDEN} is"
