@@ -54,18 +54,21 @@ def watch(screen: Console, ask: Ask) -> Failed | None:
 
 def shown(report: OverviewReport, width: int, height: int | None) -> RenderableType:
     """All of it; `height`: of the terminal, None if it may be as long as it likes."""
+    work = list(_work(report))
     parts: list[RenderableType] = [
         _head(report),
         *_health(report),
         Text(),
         _figures(report),
+        *work,
         Text(),
         _charts(report.samples, width),
     ]
     if height is None:
         lines = len(report.bricks)
     else:
-        used = 14 + 2 * len(report.codes) + sum(len(rows) + 2 for rows in (report.nodes, report.regions) if rows)
+        used = 14 + 3 * len(report.codes) + len(work)
+        used += sum(len(rows) + 2 for rows in (report.nodes, report.regions) if rows)
         lines = max(_LINES_LEAST, height - used)
     parts += [Text(), _bricks(report, lines)]
     unseen = report.bricks_total - min(lines, len(report.bricks))
@@ -98,6 +101,9 @@ def _health(report: OverviewReport) -> Iterator[Text]:
         yield Text.assemble(
             (f"  {code.code}{many}", style), f"  {shown_text(code.summary)}{', muted' if muted else ''}"
         )
+        evidence = next((one.evidence for one in report.findings if one.code == code.code), None)
+        if evidence is not None:
+            yield Text(f"    {shown_text(evidence)}", overflow="ellipsis", no_wrap=True)
         yield Text(f"    {shown_text(code.remedy)}", style="dim")
 
 
@@ -108,7 +114,8 @@ def _figures(report: OverviewReport) -> Table:
     full = "" if forecast.full_in is None else f", full in {shown_duration(forecast.full_in)}"
     room = f"{share:.0%} of {shown_bytes(space.total)}{full}"
     table.add_row("room", Text.assemble(_bar(share), f" {room}"))
-    wanted = "" if report.protection_now == report.protection else f" (wanted: {shown_text(report.protection)})"
+    whole = report.protection_now == report.protection
+    wanted = f", new data may lose {report.margin} bricks" if whole else f" (wanted: {shown_text(report.protection)})"
     table.add_row("protection", f"{shown_text(report.protection_now)}{wanted}")
     if report.repair is None:
         table.add_row("repair", "the node that leads knows")
@@ -121,6 +128,17 @@ def _figures(report: OverviewReport) -> Table:
     running = Text.assemble(_bar(scrub.bytes_read / total if total else 0.0), f" {shown_bytes(scrub.bytes_left)} left")
     table.add_row("scrub", running if scrub.running else Text(f"waiting, {scrub.damaged} damaged shards found last"))
     return table
+
+
+def _work(report: OverviewReport) -> Iterator[Text]:
+    for one in report.conversions:
+        done = f"{shown_bytes(one.bytes_done)} of {shown_bytes(one.bytes_total)}"
+        yield Text(shown_text(f"converting {one.path} to {one.wanted}: {one.state}, {done}"))
+    if report.repair is not None:
+        for drain in report.repair.draining:
+            yield Text(f"draining brick {drain.brick}: {shown_bytes(drain.bytes_left)} left")
+        if report.repair.balancing:
+            yield Text(f"balancing: {shown_bytes(report.repair.balancing)} left")
 
 
 def _charts(samples: Samples, width: int) -> Table:

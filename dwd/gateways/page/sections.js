@@ -66,10 +66,10 @@ function tiles(overview) {
     {
       title: "Protection",
       figure: overview.protection_now,
-      state: overview.protection_now === overview.protection ? "ok" : "warning",
+      state: protectionState(overview),
       lines: [
         overview.protection_now === overview.protection
-          ? `any ${many(overview.margin, "brick")} may be lost`
+          ? `new data may lose ${many(overview.margin, "brick")}`
           : `wanted: ${overview.protection}`,
         margins(overview),
       ],
@@ -107,13 +107,20 @@ function elsewhere(overview) {
   return leader ? `node ${leader.name} leads, and knows` : "no node leads";
 }
 
+// With bricks to spare, what is written has its protection while what was written has not.
+function protectionState({ repair, bricks, protection, protection_now: now }) {
+  if (repair?.healing.lost) return "error";
+  const degraded = repair === null ? bricks.some((brick) => brick.state !== "online") : repair.healing.degraded;
+  return degraded || now !== protection ? "warning" : "ok";
+}
+
 function margins(overview) {
-  if (overview.repair === null) return "";
+  if (overview.repair === null) return `of stored data: ${elsewhere(overview)}`;
   const { lost, zero_margin: none } = overview.repair.healing;
   if (lost) return `${many(lost, "segment")} cannot be read`;
   if (none) return `${many(none, "segment")} at the edge`;
   const worst = Object.keys(overview.repair.by_margin).map(Number).sort((a, b) => a - b)[0];
-  return worst === undefined ? "every segment has it" : `the worst segment may lose ${worst} more`;
+  return worst === undefined ? "no segment lacks a shard" : `the worst segment may lose ${worst} more`;
 }
 
 function healing(now) {

@@ -27,6 +27,7 @@ def test_everything_is_there() -> None:
         *("alpha", "degraded", "needs attention", "DWFS_BRICK_MISSING", "a brick is away", "Mount its disk."),
         *("75% of 400.0 GiB, full in 2 h 0 min", "3+2 (wanted: 4+2)", "1 at the edge", "1.0 GiB left", "3.0 GiB left"),
         *("28.3 KiB/s", "29000/s", "29.0 ms", "█", "/bricks/1", "missing", "60% of 100.0 GiB", "beta", "silent"),
+        *("no folder", "converting /", "draining brick 2: 9 B left", "balancing: 7 B left"),
     ):
         assert part in text, part
 
