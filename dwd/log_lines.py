@@ -26,7 +26,7 @@ NEVER_DROPPED: Final = "never_dropped"  # of a record: it is no matter how many 
 BURST: Final = 20
 PERIOD_S: Final = 60.0
 EVENTS_MAX: Final = 1024  # that are counted at a time; the one that began first is forgotten
-_ANY: Final = "%s"  # says nothing of the event: the text itself is it
+_ANY: Final = "%s"  # says nothing of the event: the code of a finding is it, or the text itself
 _TEXT_MAX: Final = 80
 
 
@@ -114,7 +114,9 @@ def start_logging(form: LogFormat, stream: TextIO | None = None) -> None:
 
 
 def _event(record: logging.LogRecord) -> str:
-    return record.getMessage()[:_TEXT_MAX] if record.msg == _ANY else str(record.msg)
+    if record.msg != _ANY:
+        return str(record.msg)
+    return str(getattr(record, FIELDS, {}).get("code") or record.getMessage()[:_TEXT_MAX])
 
 
 def _left_out(record: logging.LogRecord) -> int:
