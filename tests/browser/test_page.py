@@ -1,47 +1,22 @@
 """The page of a node in a real browser: what a person sees of a volume in use, and of a brick that dies."""
 
 import json
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.browser.chromium import Browser
-from tests.browser.page import LIVE, address, violations
+from tests.browser.page import LIVE, SEEN_S_MAX, address, load, violations
 from tests.mount.volume import Volume, dwd
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 HOSTILE = "<img src=x onerror=alert(1)>"
-SEEN_S_MAX = 5.0
 STOPS_MAX = 20  # of Tab, to the charts
 CLOSED = "document.querySelector('#closed')?.checkVisibility()"
 SIZES = ((1280, 900), (390, 844))
 SCHEMES = ("light", "dark")
-
-
-@contextmanager
-def load(folder: Path) -> Iterator[None]:
-    """Somebody works there."""
-    ended = threading.Event()
-
-    def work() -> None:
-        number = 0
-        while not ended.wait(0.05):
-            path = folder / f"file{number % 8}"
-            path.write_bytes(bytes(1 << 20))
-            path.read_bytes()
-            number += 1
-
-    working = threading.Thread(target=work)
-    working.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        working.join()
 
 
 @pytest.fixture

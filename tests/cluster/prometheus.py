@@ -58,7 +58,7 @@ def expressions(*, of_regions: bool) -> list[str]:
     """All that we ship, without what is compared: what is well is no answer to a rule."""
     asked = [question.expression for one in DASHBOARDS for _, panels in one.rows for panel in panels
              for question in panel.questions]  # fmt: skip
-    asked += [alert.expression for alert in ALERTS if not alert.expression.startswith("absent(")]
+    asked += [alert.expression.removeprefix("absent") for alert in ALERTS]
     filled = (one.replace("$__rate_interval", "30s").replace('"$job"', '".*"').replace('"$instance"', '".*"')
               for one in asked)  # fmt: skip
     return list(

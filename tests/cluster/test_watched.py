@@ -1,7 +1,9 @@
 """A cluster as a real Prometheus and a browser see it, also while nothing can be decided."""
 
+import json
 import os
 import signal
+import subprocess
 import time
 import urllib.error
 import urllib.parse
@@ -14,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.browser.chromium import open_browser
-from tests.browser.page import LIVE, address, violations
+from tests.browser.page import LIVE, SEEN_S_MAX, address, load, violations
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.prometheus import expressions, prometheus, series
 
@@ -65,7 +67,36 @@ def test_every_expression_has_an_answer(watched: Cluster, tmp_path: Path) -> Non
             waiting = [expression for expression in waiting if not series(address, expression)]
         assert waiting == []
         assert len(series(address, "up{job='dwfs'} == 1")) == 3
+    for machine in machines:
+        page = _page(machine)[1]
+        said = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True, text=True, check=False)
+        assert (said.returncode, said.stdout, said.stderr) == (0, "", "")
     machines[0].unmount()
+
+
+def test_a_brick_of_another_node_dies(watched: Cluster, tmp_path: Path) -> None:
+    """The lines of a cluster's page move under load, and it tells of the brick within five seconds."""
+    here, _, there = watched.machines
+    brick, gone = there.bricks[0], watched.root / "gone"
+    drawn = "document.querySelector('#charts .line-0')?.getAttribute('d')"
+    with open_browser(tmp_path / "profile") as browser:
+        browser.look(1280, 900, "light")
+        browser.open(address(here.data))
+        browser.wait("document.querySelector('#health-title')?.innerText === 'Healthy'", _PATIENCE_S)
+        with load(here.mount()):
+            browser.wait("/[1-9].* .iB.s/.test(document.querySelector('#charts .legend .value').innerText)", 30)
+            browser.wait(f"{drawn} !== {json.dumps(browser.value(drawn))}", 30)
+        here.unmount()  # no read or write is to meet the fault
+        brick.rename(gone)
+        try:
+            took = browser.wait("document.querySelector('#codes')?.innerText.includes('DWFS_BRICK_MISSING')")
+            assert "dwd brick replace" in browser.text("#codes")
+            browser.picture(tmp_path / "cluster.png")
+        finally:
+            gone.rename(brick)
+        print(f"seen after {took:.1f} s")  # noqa: T201 - for `pytest -s`
+        assert took < SEEN_S_MAX
+        assert browser.said == []
 
 
 def test_pages_while_nothing_can_be_decided(watched: Cluster, tmp_path: Path) -> None:

@@ -66,7 +66,7 @@ def test_a_page_when_all_is_wrong(cluster: tuple[Cluster, Path]) -> None:
     other.kill()
     wait_until(lambda: 'code="DWFS_NO_LEADER"} 1.0' in _page(last), "nobody leads", 60)
     took = sorted(_seconds(last) for _ in range(_TRIES))
-    assert took[_TRIES // 2] < _ANSWER_S_MAX, took
+    assert took[-1] < _ANSWER_S_MAX, took
     fault.unlink()
     stuck.join()
     other.serve()

@@ -329,3 +329,16 @@ def test_fsck_works_without_a_daemon(stopped: Daemon) -> None:
     assert result.code == 0, result
     assert '"inodes":31' in result.out
     still_works(stopped)
+
+
+@pytest.mark.parametrize("part", ["wal", "store"])
+def test_metadata_of_another_volume(part: str, stopped: Daemon, make_daemon: MakeDaemon, tmp_path: Path) -> None:
+    """Somebody restored the wrong backup. With its own in place again, all is there."""
+    other = make_daemon(data=tmp_path / "other").start()
+    other.stop()
+    (stopped.data / part).rename(tmp_path / "own")
+    (other.data / part).rename(stopped.data / part)
+    refuses(stopped, REFUSED, "volume-mismatch", "volume")
+    shutil.rmtree(stopped.data / part)
+    (tmp_path / "own").rename(stopped.data / part)
+    still_works(stopped)

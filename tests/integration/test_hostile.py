@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 import msgspec
 import pytest
 
-from dwd.codec.frame import encode_header
+from dwd.codec.frame import HEADER_BYTES, encode_header
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.model.units import MIB
@@ -113,11 +113,13 @@ def test_garbage_ends_the_connection_only(daemon: Daemon, neighbour: MountClient
         damaged[position] ^= 1 << draw.randrange(8)
         pieces.append(bytes(damaged))
     pieces.append(encode_header(1, 3, 0) + b"\x93\x02\x01")
+    pieces += [encode_header(1, (1 << 32) - 1, 0), encode_header(1, 0, (1 << 32) - 1)]
     with served_meanwhile(daemon, neighbour):
         for piece in pieces:
             rude = connect(daemon.data)
             rude.sendall(piece)
-            rude.shutdown(socket.SHUT_WR)
+            if len(piece) < HEADER_BYTES:  # of all others it is the daemon that has to hang up
+                rude.shutdown(socket.SHUT_WR)
             rude.settimeout(5)
             with suppress(ConnectionResetError):
                 assert rude.recv(100) == b""

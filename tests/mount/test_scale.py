@@ -69,6 +69,7 @@ def test_memory_stays_bounded(crowd: Volume) -> None:
     assert sums[0] == sums[2]
     assert len(sums[0]) == hashlib.sha256().digest_size * 2
     shown = {name: rss_bytes(pid) // MIB for name, pid in (("dwd", crowd.daemon()), ("dwfs", crowd.pid))}
+    print(f"RSS in MiB: {shown}")  # noqa: T201 - for `pytest -s`
     assert all(size * MIB < _RSS_BYTES_MAX for size in shown.values()), f"{shown} MiB"
     path.unlink()
 

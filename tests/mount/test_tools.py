@@ -13,7 +13,7 @@ import pytest
 
 from tests.mount.volume import Volume, environment, run, wait_until
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.mount, pytest.mark.unforgiving]
 
 MIB = 1 << 20
 _LARGE_GIB = int(os.environ.get("DWFS_TEST_LARGE_GIB", "1"))
@@ -28,6 +28,7 @@ _GIT = {
 _COUNT_PROGRAM = """
 import sqlite3, sys
 with sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None) as connection:
+    connection.execute(f"PRAGMA journal_mode={sys.argv[4]}").fetchall()  # but for WAL it is the connection's own
     for number in range(int(sys.argv[2])):
         connection.execute("BEGIN IMMEDIATE")
         connection.execute("UPDATE counter SET value = value + 1")
@@ -119,7 +120,7 @@ def test_sqlite_by_several_processes(journal: str, folder: Path) -> None:
         )
     connection.close()
     argv = [sys.executable, "-c", _COUNT_PROGRAM, str(path), "40"]
-    counters = [subprocess.Popen([*argv, str(number)]) for number in range(3)]
+    counters = [subprocess.Popen([*argv, str(number), journal]) for number in range(3)]
     assert [counter.wait(120) for counter in counters] == [0, 0, 0]
     connection = sqlite3.connect(path)
     assert connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
