@@ -31,6 +31,7 @@ _Handler: TypeAlias = Callable[_Parameters, Coroutine[None, None, _Result]]
 _Arguments: TypeAlias = tuple[object, ...]
 
 _NUMBERED: Final = (NamespaceRefusal, DaemonFault)
+_ASKERS: Final[dict[str, Callable[[_Arguments], int]]] = {}  # by operation; in a closure each request would copy it
 _LINKS_MAX: Final = 16  # between a task of pyfuse3 and our handler there are five
 
 log = logging.getLogger(__name__)
@@ -49,35 +50,37 @@ def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, 
     """Let a handler of pyfuse3 raise what the engine raises, and meter it: its name is the operation.
 
     Every request passes here, so what is done for all of them is written out, and calls are left to the rare ones.
+    Between two requests the core has run other programs: each instruction here costs 0.05 % of a create (ADR 19).
     """
     meter = METERS[handler.__name__]
-    asker = _asker_of(handler)
+    _ASKERS[meter.operation] = _asker_of(handler)
 
     @functools.wraps(handler)
     async def answer(*args: object) -> _Result:  # pyfuse3 passes all by position
-        if meter.left > 0:
-            meter.left -= 1
-            began = REQUESTS.last
-        else:
+        if not meter.left:
             meter.begin_run(REQUESTS.last)
             began = perf_counter()
+        else:
+            meter.left -= 1
+            began = REQUESTS.last
         try:
             result = await handler(*args)  # type: ignore[call-arg, arg-type]
         except DwError as error:
-            _end(meter, args, asker(args), began, error)
+            _end(meter, args, began, error)
             raise pyfuse3.FUSEError(errno_of(error)) from None
         if perf_counter() - began < TRACER.plain_s:
             meter.plain += 1
-        else:
-            _end(meter, args, asker(args), began, None)
+            return result
+        _end(meter, args, began, None)
         return result
 
     return cast("_Handler[_Parameters, _Result]", answer)
 
 
-def _end(meter: Meter, arguments: _Arguments, thread: int, began: float, error: DwError | None) -> None:
+def _end(meter: Meter, arguments: _Arguments, began: float, error: DwError | None) -> None:
     """A request is over that is not plain, or that began a run."""
     took, kept, failure = perf_counter() - began, KEPT.get(), ""
+    thread = _ASKERS[meter.operation](arguments)
     if error is None:
         if took < PLAIN_S and not (kept and kept.calls):
             meter.sample = thread, took
@@ -125,7 +128,7 @@ def lasting(task: trio.lowlevel.Task) -> Slow | None:
     if frame is None:
         return None
     known = frame.f_locals
-    thread = known["asker"](known["args"])
+    thread = _ASKERS[known["meter"].operation](known["args"])
     return _told(known["meter"].operation, known["args"], thread, (known["began"], perf_counter()))
 
 

@@ -18,13 +18,17 @@ from dwfs.lately import LATELY
 from dwfs.tracing import TRACER
 
 _RUN_MAX: Final = 1024  # requests
-_BUSY_S: Final = 0.001  # runs grow while one lasts less than this for each request that it might have had,
+_BUSY_S: Final = 0.01  # runs grow while one lasts less than this for each request that it might have had,
 _RUN_S_MAX: Final = 0.25  # and less than this in all
 _GROWTH: Final = 1.03
 
 
 class Meter:
     """Of one operation. `left`, `plain`, `sample` and `failed` are changed in place, by dwfs.errno_map."""
+
+    __slots__ = (
+        "_began", "_counts", "_longest", "_next_is_drawn", "_seconds", "failed", "left", "operation", "plain", "sample",
+    )  # fmt: skip
 
     def __init__(self, operation: str) -> None:
         self.left = 0  # requests that may yet begin in this run

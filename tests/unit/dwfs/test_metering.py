@@ -70,7 +70,7 @@ async def test_counts_and_the_tail_are_exact_and_the_rest_is_near(mount: _Mount)
 async def test_requests_that_come_at_leisure_are_all_exact(mount: _Mount) -> None:
     """Each is a run of its own."""
     for number in range(300):
-        mount.now += 0.002
+        mount.now += 0.02
         await mount.ask((20e-6, 80e-6, 150e-6)[number % 3], number % 3)
     assert mount.meter.read().counts[:3] == (100, 100, 100)
     assert [one.operations for one in mount.lately.requesters()] == [100] * 3
