@@ -7,11 +7,12 @@ import pytest
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _RESTARTS = 6
 
 
+@pytest.mark.unforgiving
 def test_a_node_that_has_just_come_back_is_read(three: Cluster) -> None:
     """For up to three seconds its bricks used to count as away, and with the next node gone that was EIO."""
     reader, *others = three.machines
@@ -26,7 +27,7 @@ def test_a_node_that_has_just_come_back_is_read(three: Cluster) -> None:
         machine = others[number % 2]
         machine.kill()
         assert (path / str(number)).read_bytes() == content
-        machine.serve()
+        _come_back(machine)
     three.wait_for_soundness()
 
 
@@ -41,7 +42,13 @@ def test_a_node_that_has_just_come_back_is_written_to(three: Cluster) -> None:
         going.kill()
         (path / str(number)).write_bytes(random.randbytes(300_000))  # durable when it is closed
         assert _segments(staying) - before
-        going.serve()
+        _come_back(going)
+
+
+def _come_back(machine: Machine) -> None:
+    times = machine.log.count("listens for others")
+    machine.serve()
+    wait_until(lambda: machine.log.count("listens for others") > times, "others can reach it")
 
 
 def _segments(machine: Machine) -> set[str]:

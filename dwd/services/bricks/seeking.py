@@ -4,7 +4,7 @@ They are looked for each second anyway. But in a rolling restart the next node g
 """
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -12,12 +12,14 @@ from dwd.model.ids import BrickId
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.timing.allowance import allowing
 
-_SEEK_S_MAX: Final = 1.0  # a machine that is gone does not even refuse
+# A machine that is gone does not even refuse. A write has other bricks to go to; a read has none, and waits.
+_WRITE_WAITS_S: Final = 1.0
+_Lack: TypeAlias = tuple[BrickId, int, bool]  # its last appearance, and whether it counts as away
 
 
 async def seek(bricks: Bricks, numbers: Iterable[BrickId]) -> None:
-    """Look at these side by side; those that answer soon are online afterwards."""
-    async with allowing(_SEEK_S_MAX), trio.open_nursery() as nursery:
+    """Look at these side by side; those that answer are online afterwards. Bricks bounds each look."""
+    async with trio.open_nursery() as nursery:
         for number in numbers:
             nursery.start_soon(bricks.inspect, number)
 
@@ -27,7 +29,7 @@ class FarSeeker:
 
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
-        self._sought: set[tuple[BrickId, int]] = set()
+        self._sought: set[_Lack] = set()
         self._seeking = trio.Lock()
 
     async def seek(self, failed: set[BrickId]) -> None:
@@ -37,11 +39,12 @@ class FarSeeker:
         async with self._seeking:
             lacking = self._lacking(failed)
             if not lacking <= self._sought:
-                await seek(self._bricks, [number for number, _ in lacking])
+                async with allowing(_WRITE_WAITS_S):
+                    await seek(self._bricks, [number for number, _, is_away in lacking if is_away])
                 self._sought = lacking
 
-    def _lacking(self, failed: set[BrickId]) -> set[tuple[BrickId, int]]:
-        """Each with its last appearance: one that came and went between two writes has gone anew."""
+    def _lacking(self, failed: set[BrickId]) -> set[_Lack]:
+        """One that came and went between two writes has gone anew."""
         bricks = self._bricks
         away = bricks.records().keys() - bricks.online().keys()
-        return {(number, bricks.appearances(number)) for number in away | failed if bricks.distance(number)}
+        return {(one, bricks.appearances(one), one in away) for one in away | failed if bricks.distance(one)}

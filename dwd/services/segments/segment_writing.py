@@ -5,6 +5,7 @@ segment that has one shard more than it needs is kept with what it has, and the 
 it is written anew on the bricks that work, at what then fits. Nothing of a failed try is left.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from time import perf_counter
 from typing import Final
@@ -34,11 +35,12 @@ _PATIENCE: Final = 10  # times as long as these took
 
 @attrs.frozen
 class _Placement:
-    """The bricks for a segment's shards, and those that may take their place."""
+    """The bricks for a segment's shards, and which may not take their place."""
 
     protection: Protection
     bricks: Sequence[BrickId]
-    spares: list[BrickId]
+    avoided: frozenset[BrickId]
+    within_reserve: bool
 
 
 @attrs.define(eq=False)
@@ -47,6 +49,7 @@ class _Try:
 
     placement: _Placement
     writes: list[ShardWrite] = attrs.Factory(list)
+    spares: list[BrickId] = attrs.Factory(list)  # that were given a shard which another did not take
 
     @property
     def stored(self) -> dict[ShardIndex, BrickId]:
@@ -142,13 +145,12 @@ class SegmentWriter:
             if chooser.bricks:
                 protection = chooser.fitting(wanted)
                 chosen = chooser.place(segment, protection)
-                return _Placement(protection, chosen, [c.brick for c in candidates if c.brick not in chosen])
+                return _Placement(protection, chosen, frozenset(avoided), within_reserve)
         raise self._nowhere(avoided, full=full)
 
     def _still_holds(self, placement: _Placement) -> bool:
         """Whether all its bricks take shards yet: the segments before it may have given one up."""
         takers = {candidate.brick for candidate in self._bricks.writable(within_reserve=True)}
-        placement.spares[:] = [spare for spare in placement.spares if spare in takers]
         return takers.issuperset(placement.bricks)
 
     def _nowhere(self, avoided: set[BrickId], *, full: bool) -> NoSpace | BrickFault:
@@ -167,13 +169,26 @@ class SegmentWriter:
                 if await self._store_shard(segment, index, target, shard, attempt):
                     self._hurry(attempt, allowance)
                     return
-                target = attempt.placement.spares.pop(0) if attempt.placement.spares else None
+                await self._seeker.seek({target})
+                target = self._take_spare(attempt)
 
         # Shielded: a mount that hangs up must not make bricks late for everybody else.
         async with allowing(_SHARD_WRITE_S_MAX, shield=True) as allowance, trio.open_nursery() as nursery:
             for index, (brick, shard) in enumerate(zip(attempt.placement.bricks, image.shards, strict=True)):
                 nursery.start_soon(store, ShardIndex(index), brick, shard, allowance)
         await trio.lowlevel.checkpoint_if_cancelled()
+
+    def _take_spare(self, attempt: _Try) -> BrickId | None:
+        """A brick that was not tried, in the failure domain of the fewest that were."""
+        placement = attempt.placement
+        tried = {*placement.bricks, *attempt.spares}
+        crowds = Counter(map(self._bricks.domain, tried & self._bricks.records().keys()))
+        takers = self._bricks.writable(within_reserve=placement.within_reserve)
+        free = [taker for taker in takers if taker.brick not in tried and taker.brick not in placement.avoided]
+        if not free:
+            return None
+        attempt.spares.append(min(free, key=lambda taker: crowds[taker.domain]).brick)
+        return attempt.spares[-1]
 
     async def _store_shard(
         self, segment: SegmentId, index: ShardIndex, number: BrickId, shard: ShardImage, attempt: _Try
