@@ -9,6 +9,7 @@ import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import Final
@@ -26,6 +27,7 @@ from dwd.ports import WallClock
 SHAKE_S_MAX: Final = 10.0
 RENEW_S: Final = 30 * 86400.0
 READER_DAYS: Final = 365
+_READ_S_MAX: Final = 0.5
 _SERVER_DAYS: Final = 90
 _FILES: Final = ("ca.pem", "metrics.pem", "metrics.key")
 
@@ -37,10 +39,11 @@ class MetricsTls:
         """Raises BadConfig: this node has no certificates to give; CorruptIdentity: it cannot read them."""
         self._authority = authority_of(data, volume, clock)
         self._data = data
+        self._reading = trio.CapacityLimiter(1)
         self._volume = volume
         self._clock = clock
         self._made_at = monotonic()
-        self._context = self._made()
+        self._context = self._made(self._authority)
 
     async def secure(self, stream: trio.SocketStream) -> trio.abc.Stream:
         """Do the handshake. What fails leaves the stream to be closed.
@@ -49,10 +52,7 @@ class MetricsTls:
             Unreachable, NotTrusted: of who asks.
             BadConfig, CorruptIdentity: see authority_of().
         """
-        authority = await trio.to_thread.run_sync(authority_of, self._data, self._volume, self._clock)
-        if authority != self._authority or monotonic() - self._made_at > RENEW_S:
-            self._authority = authority
-            self._context, self._made_at = self._made(), monotonic()
+        await self._renew()
         secured = trio.SSLStream(stream, self._context, server_side=True, https_compatible=True)
         try:
             with trio.fail_after(SHAKE_S_MAX):
@@ -63,14 +63,23 @@ class MetricsTls:
             raise NotTrusted("the certificate is not one for reading figures: `dwd metrics certificate` makes them")
         return secured
 
-    def _made(self) -> ssl.SSLContext:
+    async def _renew(self) -> None:
+        """While the disk hangs, the authority is the one that was read last."""
+        authority = self._authority
+        with trio.move_on_after(_READ_S_MAX):
+            read = partial(authority_of, self._data, self._volume, self._clock)
+            authority = await trio.to_thread.run_sync(read, limiter=self._reading, abandon_on_cancel=True)
+        if authority != self._authority or monotonic() - self._made_at > RENEW_S:
+            self._context, self._authority, self._made_at = self._made(authority), authority, monotonic()
+
+    def _made(self, authority: Authority) -> ssl.SSLContext:
         certificate, key = certificates.issue_metrics(
-            self._authority, self._volume, self._clock.now_ns(), _SERVER_DAYS, server_name=SERVER_NAME
+            authority, self._volume, self._clock.now_ns(), _SERVER_DAYS, server_name=SERVER_NAME
         )
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
-        context.load_verify_locations(cadata=self._authority.certificate.decode("ascii"))
+        context.load_verify_locations(cadata=authority.certificate.decode("ascii"))
         context.num_tickets = 0  # nobody resumes
         with _in_memory(certificate + key) as path:
             context.load_cert_chain(path)

@@ -17,7 +17,7 @@ import trio
 
 from dwd.gateways.attending import Accepting, attend
 from dwd.gateways.places import Place, Places
-from dwd.model.errors import DwError, Fault
+from dwd.model.errors import DwError, Fault, NotTrusted, Unreachable
 from dwd.model.units import KIB
 
 _log = logging.getLogger(__name__)
@@ -84,8 +84,10 @@ async def serve_http(listener: Listener, answer: Answer, posts: Collection[str] 
         try:
             async with stream:
                 await _Connection(await listener.secure(stream), place, answer, posts).run()
+        except (Unreachable, NotTrusted):
+            return  # who it is would not understand a word of ours
         except DwError as failure:  # of a handshake, or in the midst of a page that goes on: no status can be sent
-            _log.debug("a connection for pages ends: %s", failure)
+            _log.warning("a connection for pages ends: %s", failure)
 
     await attend(listener, serve_one, lambda _: places)
 
