@@ -24,12 +24,14 @@ from dwd.model.trace import Stretch
 from dwd.ports import Brick
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.consensus.lead import still_holds
+from dwd.services.timing.allowance import allowing
 from dwd.services.timing.delays import DELAYS
 
 _T = TypeVar("_T")
 ShardPlace: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
 
 _ABANDON_S_MAX: Final = 5.0  # for removing shards that no record will name; what is left is swept soon
+_ANSWER_S_MAX: Final = 60.0  # about one shard; else a disk that hangs would end scrub, healing or collection for good
 _CALLS_MAX: Final = 32  # that somebody waits for; the next ones wait for these. Four segments of 4+2 are 24 already.
 _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # threads left behind: none is begun on a brick that is late
 
@@ -180,18 +182,40 @@ class BrickCalls:
         `timed`: it is a read, whose time tells how fast the brick is.
 
         Raises:
-            What the function raises.
+            What the function raises; BrickFault: it does not return.
         """
         async with self._calls:
             began = trio.current_time()
             failure: DwError | None = None
             try:
-                return await trio.to_thread.run_sync(function, limiter=_UNBOUNDED, abandon_on_cancel=True)
+                return await _answer_of(brick, function)
             except DwError as raised:
                 failure = raised
                 raise
             finally:
                 self._bricks.report(brick.id, trio.current_time() - began if timed else None, failure)
+
+    async def remove(self, brick: Brick, segment: SegmentId, index: ShardIndex) -> None:
+        """Delete a shard. Raises BrickFault.
+
+        One that is given up counts as a late write: it must not take a shard that is named there anew meanwhile.
+        """
+        ended, token = threading.Event(), trio.lowlevel.current_trio_token()
+
+        def perform() -> None:
+            try:
+                brick.remove_shard(segment, index)
+            finally:
+                ended.set()
+                with suppress(trio.RunFinishedError):
+                    token.run_sync_soon(self._bricks.write_ended, brick.id, ended)
+
+        try:
+            await self.call(brick, perform)
+        except BrickFault:
+            if not ended.is_set():
+                self._bricks.write_is_late(brick.id, ended)
+            raise
 
     async def abandon(self, shards: Collection[ShardPlace], *, while_leading: bool = False) -> set[BrickId]:
         """Remove shards that no record will name, also when cancelled; the bricks that would not, or not in time.
@@ -261,20 +285,30 @@ class BrickCalls:
 
         def tell() -> None:
             with suppress(trio.RunFinishedError):
-                token.run_sync_soon(self._bricks.write_ended, number)
+                token.run_sync_soon(self._bricks.write_ended, number, write)
 
         return tell
 
     def end(self, write: ShardWrite) -> None:
         """Wait no longer for a write, which ended or not, or was never begun."""
         if write.give_up():
-            self._bricks.write_is_late(write.brick.id)
+            self._bricks.write_is_late(write.brick.id, write)
         if write.seconds is not None:
             self._bricks.report(write.brick.id, write.seconds, write.failure)
 
     def note(self, number: BrickId, seconds: float) -> None:
         """A brick answered, or kept a thread waiting, for so long."""
         self._bricks.report(number, seconds, None)
+
+
+async def _answer_of(brick: Brick, function: Callable[[], _T]) -> _T:
+    failure: DwError = BrickFault(f"brick {brick.id} has not answered for {_ANSWER_S_MAX:.0f} s")
+    async with allowing(_ANSWER_S_MAX):
+        try:
+            return await trio.to_thread.run_sync(function, limiter=_UNBOUNDED, abandon_on_cancel=True)
+        except DwError as raised:  # from here it would come out in a group
+            failure = raised
+    raise failure
 
 
 @contextmanager

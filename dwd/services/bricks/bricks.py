@@ -71,7 +71,7 @@ class _Place:
     appearances: int = 0  # of all bricks, when it last came
     absence: float = 0.0  # seconds before that
     faults: int = 0  # operations that failed, or were given up: nobody knows what became of them
-    late_writes: int = 0
+    late_writes: set[object] = attrs.Factory(set)
     look: trio.Event | None = None  # being looked at: set when that ends
     looked: float = float("-inf")  # when the last look that ended had begun
     hangs: bool = False  # a thread that was sent to look has not come back
@@ -116,6 +116,8 @@ class Bricks:
     def update(self, record: BrickRecord) -> None:
         """The brick's record has changed."""
         place = self._places[record.id]
+        if (place.record.standing, record.standing) == (Standing.EJECTED, Standing.ACTIVE):  # else it is ejected anew
+            place.health, place.verdict = BrickHealth(trio.current_time()), None
         place.record = record
         self._list(place)
         self._announce()
@@ -270,25 +272,25 @@ class Bricks:
             if place.room is not None and full.room is not None and place.room.device == full.room.device:
                 place.room = attrs.evolve(place.room, free=0)
 
-    def write_is_late(self, number: BrickId) -> None:
+    def write_is_late(self, number: BrickId, write: object) -> None:
         """A write was given up while its thread is still in it: nothing new goes there until write_ended()."""
         place = self._places.get(number)
         if place is not None:
-            place.late_writes += 1
+            place.late_writes.add(write)
             place.faults += 1
             self._announce()
 
-    def write_ended(self, number: BrickId) -> None:
-        """The thread of a late write has come back."""
+    def write_ended(self, number: BrickId, write: object) -> None:
+        """The thread of a late write has come back; another brick may have taken the place of its own by now."""
         place = self._places.get(number)
-        if place is not None:
-            place.late_writes -= 1
+        if place is not None and write in place.late_writes:
+            place.late_writes.remove(write)
             self._announce()
 
     def is_late(self, number: BrickId) -> bool:
         """Whether a write that was given up may still touch the brick."""
         place = self._places.get(number)
-        return place is not None and place.late_writes > 0
+        return place is not None and bool(place.late_writes)
 
     # -- Looking -------------------------------------------------------------------------------------------------------
 

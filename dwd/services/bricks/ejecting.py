@@ -34,7 +34,8 @@ class Ejector:
         while True:
             changed = self._bricks.changed
             for record in list(self._bricks.records().values()):
-                await self._judge(record)
+                if record.id in self._bricks.online():  # it may have been removed while another was ejected
+                    await self._judge(record)
             await changed.wait()
 
     async def _judge(self, record: BrickRecord) -> None:
@@ -46,7 +47,7 @@ class Ejector:
         _log.warning("brick %d is ejected: %s", record.id, health.evidence)
         await change_record(self._metadata, lambda: self._ejection(record.id, health.evidence))
         found = self._metadata.state.find_brick(record.id)
-        if found is not None:
+        if found is not None and found.id in self._bricks.records():
             self._bricks.update(found)
 
     def _ejection(self, number: BrickId, evidence: str) -> PutBrick | None:

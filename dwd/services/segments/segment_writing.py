@@ -92,18 +92,15 @@ class SegmentWriter:
         # behind them the disks would rest (ADR 7). No brick is late for one that waits here.
         self._at_disks = trio.CapacityLimiter(FLIGHTS_MAX // 2)
 
-    async def write(self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection) -> Segment:
-        """Store the first `length` bytes of a buffer with room for padding behind them.
-
-        Raises:
-            NoSpace: the bricks are full.
-            BrickFault: no brick takes anything.
-        """
+    async def write(
+        self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection, margin: int
+    ) -> Segment:
+        """Store the first `length` bytes of a buffer with room for padding behind them. See Segments.write."""
         avoided: set[BrickId] = set()
         full = False
         for _ in range(_TRIES_MAX):
             await self._seeker.seek(avoided)
-            placement = self._place(segment, wanted, avoided, full=full)
+            placement = self._place(segment, wanted, margin, avoided, full=full)
             image = await self._encode(segment, placement.protection, buffer, length)
             attempt = _Try(placement)
             kept = False
@@ -111,7 +108,7 @@ class SegmentWriter:
                 async with self._at_disks:
                     if self._still_holds(placement):
                         await self._store(segment, attempt, image)
-                kept = attempt.good
+                kept = attempt.good and len(attempt.stored) - placement.protection.k >= margin
             finally:
                 if not kept:
                     avoided |= await self._abandon(attempt)
@@ -133,8 +130,10 @@ class SegmentWriter:
         self._counters.encoding_s += took
         return image
 
-    def _place(self, segment: SegmentId, wanted: Protection, avoided: set[BrickId], *, full: bool) -> _Placement:
-        """Choose bricks with room; when none has, into the reserve, which compaction lives on."""
+    def _place(
+        self, segment: SegmentId, wanted: Protection, margin: int, avoided: set[BrickId], *, full: bool
+    ) -> _Placement:
+        """Choose bricks with room; when too few have, into the reserve, which compaction lives on."""
         for within_reserve in (False, True):
             candidates = [
                 candidate
@@ -142,10 +141,13 @@ class SegmentWriter:
                 if candidate.brick not in avoided
             ]
             chooser = Chooser(candidates)
-            if chooser.bricks:
+            if chooser.bricks > margin:
                 protection = chooser.fitting(wanted)
                 chosen = chooser.place(segment, protection)
                 return _Placement(protection, chosen, frozenset(avoided), within_reserve)
+            if within_reserve and chooser.bricks:
+                takers = f"{chooser.bricks} bricks take shards, and these bytes need {margin + 1} to stay as safe"
+                raise NoSpace(f"{takers}; add a brick, or make room")
         raise self._nowhere(avoided, full=full)
 
     def _still_holds(self, placement: _Placement) -> bool:

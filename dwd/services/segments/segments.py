@@ -10,7 +10,7 @@ import trio
 
 from dwd.codec.memory import Writable
 from dwd.ec.layout import ShardRange
-from dwd.model.errors import BrickFault, NoSpace
+from dwd.model.errors import NoSpace
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
@@ -59,22 +59,23 @@ class Segments:
         return self._rebuilder.in_progress
 
     async def write(
-        self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection | None = None
+        self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection | None = None, margin: int = 0
     ) -> Segment:
         """Store the first `length` bytes of a buffer, which must have PAYLOAD_SLACK more and stay untouched.
 
         At what is wanted (None: the volume's default), or else at the strongest that fits now. The caller
-        discards the id from `in_flight` once a command has named the segment, or won't.
+        discards the id from `in_flight` once a command has named the segment, or won't. `margin`: so many of its shards
+        at least may be lost; no more than what is wanted has.
 
         Raises:
-            NoSpace: the bricks are full; nothing of the segment is left.
+            NoSpace: the bricks are full, or too few for the margin; nothing of the segment is left.
             BrickFault: no brick takes anything.
         """
         self.in_flight.add(segment)
         written = None
         try:
             async with self._writing:
-                written = await self._writer.write(segment, buffer, length, wanted or self.protection)
+                written = await self._writer.write(segment, buffer, length, wanted or self.protection, margin)
         finally:
             if written is None:
                 self.in_flight.discard(segment)
@@ -102,7 +103,7 @@ class Segments:
         """Delete a shard, if its brick is here. Raises BrickFault."""
         brick = self.brick_set.find(number)
         if brick is not None:
-            await self._calls.call(brick, lambda: brick.remove_shard(segment, index))
+            await self._calls.remove(brick, segment, index)
 
     async def verify(self, segment: Segment) -> list[tuple[ShardIndex, str]]:
         """Read every shard whole; the damaged and missing ones, with what is wrong."""
@@ -130,13 +131,6 @@ class Segments:
             if brick is None or await self._reader.try_shard(segment, part, brick, problems) is None:
                 missing.append((part.index, problems[-1]))
         return missing
-
-    async def list_shards(self, number: BrickId) -> list[tuple[SegmentId, ShardIndex]]:
-        """Every shard that lies on a brick. Raises BrickFault."""
-        brick = self.brick_set.find(number)
-        if brick is None:
-            raise BrickFault(f"brick {number} is not here: {self.brick_set.condition(number).evidence}")
-        return await self._calls.call(brick, lambda: list(brick.list_shards()))
 
 
 def _pass_over(segment: SegmentId, index: ShardIndex) -> None:

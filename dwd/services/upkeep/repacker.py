@@ -3,6 +3,7 @@
 Plans of a conversion, of an upgrade and of misfits are performed here too (dwd.namespace.converting).
 """
 
+from contextlib import suppress
 from functools import partial
 
 import trio
@@ -61,7 +62,9 @@ class Repacker:
 
     async def _compact(self) -> None:
         plan, following = await self._plan_compaction()
-        moved = await self.perform(plan) if plan.moves else 0
+        moved = 0
+        with suppress(NoSpace):  # for the margin of these bytes, perhaps
+            moved = await self.perform(plan) if plan.moves else 0
         # What cannot be moved must not hold up what is behind it: the next round tries again.
         self._position = following if moved else max((m.extent.segment for m in plan.moves), default=following)
 
@@ -98,12 +101,21 @@ class Repacker:
             position += move.extent.length
         if not relocations:
             return 0
-        segment = await self._segments.write(self._metadata.new_segment_id(), buffer, position, plan.protection)
+        margin = self._margin(plan)
+        segment = await self._segments.write(self._metadata.new_segment_id(), buffer, position, plan.protection, margin)
         named = partial(self._segments.in_flight.discard, segment.id)
         done = await self._metadata.perform(Relocate(segment, tuple(relocations)), named)
         self.segments_written += 1
         self.bytes_moved += position
         return done.value
+
+    def _margin(self, plan: RepackPlan) -> int:
+        """How many bricks the safest of these bytes may lose now, and is meant to: moving them must not lessen that."""
+        numbers = {move.extent.segment for move in plan.moves if not move.extent.inline}
+        here = self._segments.bricks
+        sources = filter(None, map(self._metadata.state.find_segment, numbers))
+        margins = (sum(brick in here for brick in source.bricks) - source.protection.k for source in sources)
+        return min(plan.protection.m, max([0, *margins]))
 
     async def _bytes_of(self, move: Move) -> Buffer:
         if move.extent.inline:

@@ -51,9 +51,12 @@ class MemorySegments:
         self.protection = protection
         self.wanted: list[Protection] = []
         self.in_flight: set[SegmentId] = set()
+        self.bricks: set[int] = set()
         self.lost: set[SegmentId] = set()
 
-    async def write(self, segment: SegmentId, buffer: bytearray, length: int, wanted: Protection) -> Segment:
+    async def write(
+        self, segment: SegmentId, buffer: bytearray, length: int, wanted: Protection, _: int = 0
+    ) -> Segment:
         """Keep the bytes."""
         self.wanted.append(wanted)
         self.in_flight.add(segment)

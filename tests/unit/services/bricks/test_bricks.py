@@ -234,10 +234,10 @@ async def test_reserve_is_for_healing(tmp_path: Path) -> None:
 async def test_late_write_keeps_others_away(tmp_path: Path) -> None:
     """While a write that was given up may still be in a brick, nothing new is placed there."""
     bricks, _ = make(tmp_path, 2)
-    bricks.write_is_late(ONE)
+    bricks.write_is_late(ONE, "a write")
     assert bricks.is_late(ONE)
     assert takers(bricks) == [2]
-    bricks.write_ended(ONE)
+    bricks.write_ended(ONE, "a write")
     assert takers(bricks) == [1, 2]
 
 

@@ -57,3 +57,15 @@ async def test_no_more_are_ejected_than_can_be_lost(tmp_path: Path, monkeypatch:
     plant = Plant(tmp_path)
     await _fail(plant, 1, 2, 3, rounds=12)
     assert _standings(plant) == {}
+
+
+async def test_a_brick_that_is_taken_back_is_judged_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its cable was changed: the old errors must not eject it again."""
+    monkeypatch.setattr(module, "_PERIOD_S", 0.02)
+    monkeypatch.setattr(health, "SUSPECT_S_MAX", 0.2)
+    plant = Plant(tmp_path)
+    await _fail(plant, 3, rounds=16)
+    assert _standings(plant)[3] is Standing.EJECTED
+    plant.stand(3, Standing.ACTIVE)
+    await _fail(plant, rounds=1)
+    assert 3 not in _standings(plant)

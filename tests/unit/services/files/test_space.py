@@ -99,11 +99,11 @@ async def test_bricks_that_are_away_are_not_full(tmp_path: Path, disks: Disks) -
     space = await keeper(bricks, disks)
     before = space.room().available
     for number in (ONE, TWO):
-        bricks.write_is_late(number)
+        bricks.write_is_late(number, "a write")
     await space.measure()
     assert space.room().available == before > 0
     for number in (ONE, TWO):
-        bricks.write_ended(number)
+        bricks.write_ended(number, "a write")
     disks.free = {1: 0, 2: 0}
     await space.measure()
     assert space.room().available == 0

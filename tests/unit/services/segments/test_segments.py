@@ -397,7 +397,7 @@ async def test_failed_rebuild_leaves_nothing(tmp_path: Path) -> None:
         with pytest.raises(type(failure)):
             await rebuilt(segments, segment, {ShardIndex(0): first, ShardIndex(1): second})
         assert shard_files(tmp_path) == before
-    segments.brick_set.write_is_late(first)
+    segments.brick_set.write_is_late(first, "a write")
     with pytest.raises(BrickFault, match="still at a write"):
         await rebuilt(segments, segment, {ShardIndex(0): first})
     segments.brick_set.detach(first)
