@@ -198,15 +198,18 @@ class SegmentReader:
         kept = self._computed.find(segment.id, part)
         if kept is not None:
             return kept
-        if not self._computed.is_streamed(segment.id, part):
-            found = await self.compute(segment, [part.index], part.offset, part.length, problems)
-            return None if found is None else _cut(found[part.index], 0, part.length)
-        self._computing[segment.id] = done = trio.Event()
-        try:
-            return await self._compute_whole(segment, part, problems)
-        finally:
-            del self._computing[segment.id]
-            done.set()
+        if self._computed.is_streamed(segment.id, part):
+            self._computing[segment.id] = done = trio.Event()
+            try:
+                piece = await self._compute_whole(segment, part, problems)
+            finally:
+                del self._computing[segment.id]
+                done.set()
+            if piece is not None:
+                return piece
+        # Where whole shards are too few, ranges may not be: rot takes single blocks, and suspected bricks can be read.
+        found = await self.compute(segment, [part.index], part.offset, part.length, problems)
+        return None if found is None else _cut(found[part.index], 0, part.length)
 
     async def _compute_whole(self, segment: Segment, part: ShardRange, problems: list[str]) -> Buffer | None:
         protection = segment.protection

@@ -18,6 +18,7 @@ from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.namespace.converting import plan_upgrade
+from dwd.placement.balance import plan_drain
 from dwd.placement.repair import Damaged, Reencoding, Repair, plan_repairs
 from dwd.services.bricks.census import Census
 from dwd.services.metadata.metadata import Metadata
@@ -134,6 +135,8 @@ class Healer:
         """
         self._forget_unreadable_if_a_brick_came()
         for number, brick in list(self._segments.bricks.items()):
+            if number not in self._segments.bricks:
+                continue  # it went while others were listed
             appearances = self._bricks.appearances(number)
             known, taken = self._censused.get(number, (None, 0.0))
             if known == appearances and trio.current_time() - taken < _CENSUS_S:
@@ -208,6 +211,7 @@ class Healer:
     async def _treat(self, diagnoses: list[Diagnosis]) -> None:
         """Give shards that are bad a place."""
         damaged: list[Damaged] = []
+        copies: list[Repair] = []
 
         async def confirm(diagnosis: Diagnosis) -> None:
             confirmed = await self._confirm(diagnosis)
@@ -215,12 +219,22 @@ class Healer:
                 self._note_unreadable(confirmed.segment.id)
             elif confirmed.bad:
                 damaged.append(Damaged(confirmed.segment, confirmed.bad))
+            elif confirmed.leaving:
+                copies.extend(self._copies(confirmed))
 
         await for_each(diagnoses, _AT_ONCE, confirm)
         damaged.sort(key=lambda one: one.segment.id)
         plan = plan_repairs(damaged, candidates(self._bricks, within_reserve=True), len(damaged))
         self._tally.no_brick += plan.waiting
-        await for_each(self._rehousing.batches(plan.repairs), _AT_ONCE, self._repair)
+        await for_each(self._rehousing.batches([*copies, *plan.repairs]), _AT_ONCE, self._repair)
+
+    def _copies(self, diagnosis: Diagnosis) -> list[Repair]:
+        """Of shards on ejected bricks that cannot be computed, for none is to spare: as a drain would move them."""
+        segment = diagnosis.segment
+        ejected = {segment.bricks[index] for index in diagnosis.leaving}
+        moves = plan_drain([segment], ejected, candidates(self._bricks, within_reserve=True), 1).moves
+        self._tally.no_brick += 0 if moves else len(ejected)
+        return [Repair(segment, tuple((i, to) for i, _, to in move.shards), diagnosis.margin) for move in moves]
 
     async def _confirm(self, diagnosis: Diagnosis) -> Diagnosis:
         """Look at what is only suspected."""

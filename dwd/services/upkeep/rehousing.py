@@ -98,7 +98,9 @@ class Rehousing:
         except (SegmentLost, NoSpace, BrickFault) as failure:
             return failure
         if not await self._name(rebuild.segment, rebuild.bricks):
-            await self._remove(rebuild.segment, rebuild.targets.items())
+            now = self._metadata.state.find_segment(rebuild.id)
+            unnamed = [(i, brick) for i, brick in rebuild.targets.items() if now is None or now.bricks[i] != brick]
+            await self._remove(rebuild.segment, unnamed)
             return False
         was = self._done
         self._done = RehousingStatus(
