@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Final
 
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.trace import (
     SPAN_BYTES,
     TRACE_BYTES,
@@ -34,7 +34,7 @@ PLAIN_S: Final = 0.0005  # a request that takes so long is never plain (dwfs.met
 _CALLS_MAX: Final = 16  # of one operation
 _NS: Final = 1e9
 _NEVER: Final = 1 << 29  # operations
-_Call = tuple[int, str, float, float, str]  # correlation, kind, when it began and ended by perf_counter, failure
+_Call = tuple[int, type, float, float, DwError | None]  # correlation, kind, when it began and ended by perf_counter
 
 
 class Kept:
@@ -49,7 +49,7 @@ class Kept:
     def called(self, call: Call, began: float, ended: float) -> None:
         """A call is over."""
         if len(self.calls) < _CALLS_MAX:
-            self.calls.append((call.correlation, type(call.request).__name__, began, ended, _failure(call)))
+            self.calls.append((call.correlation, type(call.request), began, ended, call.failure))
 
 
 KEPT: Final[ContextVar[Kept | None]] = ContextVar("KEPT", default=None)
@@ -65,6 +65,7 @@ class Tracer:
         self.slow_s = math.inf
         self.dropped = 0
         self._rate = 0.0
+        self._plain_s_max = PLAIN_S
         self._youngest: Kept | None = None
         self._kept_at = self._kept_before_at = -math.inf  # when that was made, and the one before it
         self._session = b""
@@ -79,6 +80,7 @@ class Tracer:
         rate = wanted.rate if self.own_rate is None else self.own_rate
         self._rate = min(1.0, rate) if rate > 0 else 0.0
         self.slow_s = wanted.slow_s
+        self._plain_s_max = min(PLAIN_S, wanted.slow_s)
         self._session = session
 
     def begin(self, *, is_drawn: bool = False) -> None:
@@ -102,13 +104,10 @@ class Tracer:
             KEPT.set(None)
         if self.is_on and (failure or took >= self.slow_s or (kept and kept.active)):
             self._tell(kept or Kept(None), name, took, failure)
-        self.plain_s = 0.0 if self._under_way(kept) else min(PLAIN_S, self.slow_s)
-
-    def _under_way(self, ended: Kept | None) -> bool:
-        """Whether another operation may end yet that has kept something, and is quick enough to pass for plain."""
-        if ended is self._youngest:
+        if kept is self._youngest:
             self._youngest, self._kept_at = None, self._kept_before_at
-        return time.perf_counter() < self._kept_at + PLAIN_S
+        # Another operation may end yet that has kept something, and is quick enough to pass for plain.
+        self.plain_s = 0.0 if time.perf_counter() < self._kept_at + PLAIN_S else self._plain_s_max
 
     def _keep(self, kept: Kept) -> Kept:
         KEPT.set(kept)
@@ -122,7 +121,7 @@ class Tracer:
         for correlation, kind, began, ended, failed in kept.calls:
             span = span_of(derived_context(self._session, correlation))
             times = (now_ns - round((now - began) * _NS), now_ns - round((now - ended) * _NS))
-            self.record(Span(trace, span, own, kind, SpanKind.CLIENT, *times, failed))
+            self.record(Span(trace, span, own, kind.__name__, SpanKind.CLIENT, *times, _code(failed)))
 
     def _ids(self, kept: Kept) -> tuple[bytes, bytes]:
         if kept.active is not None:
@@ -170,9 +169,9 @@ class Tracer:
         return bool(self._spans) or bool(self.dropped)
 
 
-def _failure(call: Call) -> str:
+def _code(failure: DwError | None) -> str:
     """An errno of POSIX is an answer, and no failure."""
-    return "" if call.failure is None or isinstance(call.failure, NamespaceRefusal) else call.failure.code
+    return "" if failure is None or isinstance(failure, NamespaceRefusal) else failure.code
 
 
 TRACER: Final = Tracer()

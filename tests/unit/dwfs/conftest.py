@@ -1,0 +1,11 @@
+"""One process is one mount, but for tests."""
+
+import pytest
+
+from dwfs import errno_map
+
+
+@pytest.fixture(autouse=True)
+def own_askers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A handler that a test makes must not stand for the real one of its name afterwards."""
+    monkeypatch.setattr(errno_map, "_ASKERS", dict(errno_map._ASKERS))
