@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _ANSWER_S_MAX = 1.0
 _LAST = 2  # node
-_TRIES = 10  # for half of them to be in time, on a machine that others use too
+_TRIES = 10  # each of which is to be in time
 
 
 @pytest.fixture

@@ -1,5 +1,7 @@
 """Damage to shard files is found, mended, and never served."""
 
+import hashlib
+import os
 import random
 from pathlib import Path
 
@@ -11,7 +13,7 @@ from tests.mount.volume import Volume
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
 
 _FLIPS = 1000
-_FLIPS_AT_ONCE = 100
+_SEGMENTS = 50
 
 
 def _flip(path: Path, chance: random.Random) -> None:
@@ -24,7 +26,7 @@ def _flip(path: Path, chance: random.Random) -> None:
         file.write(bytes([byte ^ 1 << chance.randrange(8)]))
 
 
-def _two_of_each_segment_at_most(files: list[Path], chance: random.Random, count: int) -> list[Path]:
+def _two_of_each_segment_at_most(files: list[Path], chance: random.Random) -> list[Path]:
     """Segments are named by what stands before the last dot or dash; m = 2 shards of each may be damaged."""
     chance.shuffle(files)
     chosen: list[Path] = []
@@ -34,26 +36,39 @@ def _two_of_each_segment_at_most(files: list[Path], chance: random.Random, count
         if by_segment.get(segment, 0) < 2:
             by_segment[segment] = by_segment.get(segment, 0) + 1
             chosen.append(path)
-    return (chosen * (count // max(1, len(chosen)) + 1))[:count]
+    return chosen
 
 
 def test_a_thousand_flips(volume: Volume) -> None:
-    """Every one is found by reading or by scrub, mended, and none is served."""
+    """Every one is found by reading or by scrub, mended, and none is served. One to a shard, so none hides another."""
     chance = random.Random(4)
-    files = make_files(volume.path, 4, 32)
+    files = make_files(volume.path, 4, 8) | _a_segment_each(volume.path, chance)
     volume.remount()
     flipped = 0
     while flipped < _FLIPS:
-        for path in _two_of_each_segment_at_most(shard_files(volume), chance, _FLIPS_AT_ONCE):
+        sound = {path: path.read_bytes() for path in _two_of_each_segment_at_most(shard_files(volume), chance)}
+        for path in sound:
             _flip(path, chance)
-            flipped += 1
-        if flipped % 200:
+        flipped += len(sound)
+        if chance.random() < 0.5:
             assert wrong(files) == []
         volume.ask("scrub start", "--wait", check=False)
         wait_until_protected(volume)
         report = volume.ask("fsck", check=False)
         assert report["findings_total"] == 0, report
+        assert [path for path, image in sound.items() if path.read_bytes() != image] == []
     assert wrong(files) == []
+
+
+def _a_segment_each(folder: Path, chance: random.Random) -> dict[Path, str]:
+    made = {}
+    for number in range(_SEGMENTS):
+        path, content = folder / f"synced{number}", chance.randbytes(300_000)
+        with path.open("wb", buffering=0) as file:
+            file.write(content)
+            os.fsync(file.fileno())
+        made[path] = hashlib.sha256(content).hexdigest()
+    return made
 
 
 @pytest.mark.parametrize("length", [0, 100, 4096, 5000])
@@ -61,7 +76,7 @@ def test_torn_shards(length: int, volume: Volume) -> None:
     """Cut to nothing, within the header, at its end, and within the first block."""
     files = make_files(volume.path, 5, 8)
     volume.remount()
-    for path in _two_of_each_segment_at_most(shard_files(volume), random.Random(length), 1000):
+    for path in _two_of_each_segment_at_most(shard_files(volume), random.Random(length)):
         if path.stat().st_size > length:
             with path.open("r+b") as file:
                 file.truncate(length)

@@ -50,6 +50,38 @@ def test_every_pair_of_bricks_deleted_under_load(volume: Volume) -> None:
     assert wrong(files) == []
 
 
+def test_two_mirrors_deleted_under_load_and_the_daemon_killed(volumes: Callable[[], Volume]) -> None:
+    """Three times, each time another two of the three bricks that have the log."""
+    volume = volumes()
+    volume.mount("--metadata-mirrors", "3")
+    volume.announce("brick|mirror|metadata")
+    files = make_files(volume.path, 6, 8)
+    (volume.path / "busy").mkdir()
+    load = Load(volume.path / "busy")
+    load.start()
+    try:
+        for kept in range(3):
+            wait_until(lambda: len(_mirrors(volume)) == 3, "there are three mirrors", 60)
+            pair = [number for place, number in enumerate(_mirrors(volume)) if place != kept]
+            for number in pair:
+                lose(brick(volume, number))
+            wait_until(load.goes_on(load.operations), "the load goes on", 60)
+            volume.wait_for_another_daemon(volume.kill_daemon())
+            wait_until(load.goes_on(load.operations), "the load goes on", 60)
+            for number in pair:
+                _replace(volume, number, kept)
+            wait_until_protected(volume)
+    finally:
+        load.stop()
+    assert not load.problems
+    volume.remount()
+    assert wrong(files) == []
+
+
+def _mirrors(volume: Volume) -> list[int]:
+    return [each["id"] for each in volume.ask("brick ls")["bricks"] if each["metadata"]]
+
+
 def test_metadata_survives_the_loss_of_bricks_and_of_its_own_folder(volumes: Callable[[], Volume]) -> None:
     """Mirrors forced on three bricks of one disk: two bricks and DATA's own metadata go, and nothing is lost."""
     volume = volumes()
@@ -57,7 +89,7 @@ def test_metadata_survives_the_loss_of_bricks_and_of_its_own_folder(volumes: Cal
     volume.announce("brick|mirror|metadata")
     files = make_files(volume.path, 2, 16)
     wait_until_protected(volume)
-    mirrors = [each["id"] for each in volume.ask("brick ls")["bricks"] if each["metadata"]]
+    mirrors = _mirrors(volume)
     assert len(mirrors) == 3
     for number in mirrors[:2]:
         lose(brick(volume, number))
