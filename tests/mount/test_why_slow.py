@@ -154,11 +154,13 @@ def test_a_large_directory(volume: Volume) -> None:
 
 def test_no_core_is_free(volume: Volume) -> None:
     """Others have it, and the mount and its daemon come last."""
-    core = min(os.sched_getaffinity(0))
-    for pid in (volume.pid, volume.daemon()):
-        os.sched_setaffinity(pid, {core})
-        os.setpriority(os.PRIO_PROCESS, pid, 19)
-    others = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(3)]
+    if os.getuid():
+        pytest.skip("only root can make a process less nice again")
+    core, pids = min(os.sched_getaffinity(0)), (volume.pid, volume.daemon())
+    for pid in pids:
+        _schedule(pid, {core}, 15)
+    busy = "import signal; signal.alarm(6)\nwhile True: pass"  # a call that starves for 30 s fails
+    others = [subprocess.Popen([sys.executable, "-c", busy]) for _ in range(3)]
     try:
         for other in others:
             os.sched_setaffinity(other.pid, {core})
@@ -169,8 +171,18 @@ def test_no_core_is_free(volume: Volume) -> None:
         for other in others:
             other.kill()
             other.wait()
+        for pid in pids:  # beside other tests they would go on starving
+            _schedule(pid, os.sched_getaffinity(0), 0)
     said = why(volume.path)
     assert said["cause"] == "cpu", json.dumps(said)
+
+
+def _schedule(pid: int, cores: set[int], nice: int) -> None:
+    os.sched_setaffinity(pid, cores)
+    os.setpriority(os.PRIO_PROCESS, pid, nice)
+    group = Path(f"/proc/{pid}/autogroup")  # sched(7): a process is nice only to those of its own session
+    if group.exists():
+        group.write_text(str(nice), encoding="ascii")
 
 
 def test_a_mount_whose_caches_are_taken_back(volume: Volume) -> None:
