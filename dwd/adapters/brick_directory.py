@@ -5,7 +5,6 @@ checksums verify, which every read checks for the blocks it touches. Any thread 
 """
 
 import errno
-import mmap
 import os
 import re
 import shutil
@@ -26,7 +25,7 @@ from dwd.adapters.brick_identity import (
 )
 from dwd.adapters.cached_open import open_cached
 from dwd.adapters.direct_files import BLOCK_BYTES as DIRECT_BLOCK_BYTES
-from dwd.adapters.direct_files import DIRECT_BYTES_MIN, Staging, can_go_around, fill_directly, is_aligned
+from dwd.adapters.direct_files import DIRECT_BYTES_MIN, Staging, can_go_around, is_aligned
 from dwd.adapters.durable_files import create_file
 from dwd.adapters.shard_files import OpenShard, OpenShards, OpenShardsStatistics
 from dwd.adapters.spare_files import SpareFiles
@@ -230,17 +229,16 @@ class BrickDirectory:
     def _fill_directly(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> tuple[bytes, int]:
         """The header page, and how many bytes of the body are filled: none, if there is no way around the cache."""
         blocks = len(body) - len(body) % DIRECT_BLOCK_BYTES
-        if self._staging is None or blocks < DIRECT_BYTES_MIN or not is_aligned(body):
+        staging = self._staging
+        if staging is None or blocks < DIRECT_BYTES_MIN or not is_aligned(body):
             return b"", 0
-        with mmap.mmap(-1, HEADER_BYTES) as page:
-            try:
-                with memoryview(page) as view:
-                    count = fill_directly(self._file(segment, index), [view, body[:blocks]])
-            except OSError as error:
-                if error.errno != errno.EINVAL:
-                    raise
-                self._staging, count = None, 0
-            return (page[:], min(blocks, count - HEADER_BYTES)) if count >= HEADER_BYTES else (b"", 0)
+        try:
+            return staging.fill(self._file(segment, index), body[:blocks])
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            self._staging = None
+            return b"", 0
 
     def verify_shard(self, segment: SegmentId, index: ShardIndex) -> None:
         """Read all of a shard and check it, header and every block. Blocks. Raises as read()."""

@@ -58,7 +58,15 @@ class Staging:
     def read(self, path: Path, offset: int, length: int) -> memoryview:
         """Bytes of a file from the start of a block on; fewer where it ends, or where the disk stopped short."""
         view = self._scratches.lend(length + -length % BLOCK_BYTES)
-        return view[: min(length, fill_directly(path, [view], offset))]
+        return view[: min(length, _fill_directly(path, [view], offset))]
+
+    def fill(self, path: Path, blocks: memoryview) -> tuple[bytes, int]:
+        """A file's first block, and how much of aligned memory is filled with those behind it; none of a short file."""
+        page = self._heads.take(BLOCK_BYTES)
+        count = _fill_directly(path, [page, blocks], 0)
+        found = (bytes(page), count - BLOCK_BYTES) if count >= BLOCK_BYTES else (b"", 0)
+        self._heads.give_back(page)
+        return found
 
 
 def _gather(view: memoryview, parts: Sequence[bytes | memoryview]) -> None:
@@ -84,7 +92,7 @@ def _write_blocks(fd: int, *views: memoryview) -> None:
             raise OSError(f"a disk took {count} bytes of a block")
 
 
-def fill_directly(path: Path, parts: Sequence[memoryview], offset: int = 0) -> int:
+def _fill_directly(path: Path, parts: Sequence[memoryview], offset: int) -> int:
     """Fill parts that are whole blocks of aligned memory, from the start of a block; how many bytes there were."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
     try:

@@ -51,7 +51,7 @@ def give_back_freed_memory() -> None:
     A burst leaves 10 to 60 MiB in each process, mostly between pieces that live, where no bound of the allocator's is
     looked at.
     """
-    for pool in (STAGED, RECEIVED, PARITY):
+    for pool in (STAGED, RECEIVED, PARITY, REBUILT):
         pool.clear()
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
@@ -114,6 +114,7 @@ class Scratches:
 STAGED: Final = Scratches(_STAGED_MAX)  # what all bricks of a process write from and read into
 RECEIVED: Final = Scratches(FLIGHTS_MAX)  # segments as they come from a mount: the disks take them from there
 PARITY: Final = Scratches(FLIGHTS_MAX)
+REBUILT: Final = Scratches(FLIGHTS_MAX)  # each holds the shards that others are computed from, and those
 
 
 def _new(length: int) -> memoryview:

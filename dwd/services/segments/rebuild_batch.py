@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
-from dwd.codec.memory import Scratches
+from dwd.codec.memory import REBUILT
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.services.bricks.brick_calls import BrickCalls, ShardWrite
@@ -51,10 +51,9 @@ class QuickRebuild:
 class RebuildBatch:
     """Performed once."""
 
-    def __init__(self, rebuilds: Sequence[QuickRebuild], calls: BrickCalls, scratches: Scratches) -> None:
+    def __init__(self, rebuilds: Sequence[QuickRebuild], calls: BrickCalls) -> None:
         self._rebuilds = rebuilds
         self._calls = calls
-        self._scratches = scratches
         self._late = [{index: calls.when_late(write) for index, write in one.writes.items()} for one in rebuilds]
         self._given_up = False
 
@@ -67,14 +66,14 @@ class RebuildBatch:
 
     def _perform(self) -> None:
         """In the thread."""
-        scratch = self._scratches.take(max(one.making.scratch_bytes for one in self._rebuilds))
+        scratch = REBUILT.take(max(one.making.scratch_bytes for one in self._rebuilds))
         for one, late in zip(self._rebuilds, self._late, strict=True):
             if self._given_up:
                 return
             images = one.making.perform(scratch) or {}
             for index, image in images.items():
                 one.writes[index].perform(image, late[index])
-        self._scratches.give_back(scratch)
+        REBUILT.give_back(scratch)
 
     def _end(self) -> None:
         self._given_up = True

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from dwd.codec.memory import Buffer, Scratches
+from dwd.codec.memory import Buffer
 from dwd.ec.layout import ShardRange
 from dwd.ec.segment_image import ShardImage
 from dwd.model.errors import BrickFault, DwError
@@ -44,7 +44,6 @@ class Rebuilder:
         self._calls = calls
         self._reader = reader
         self._counters = counters
-        self._scratches = Scratches()
         self.in_progress: set[SegmentId] = set()  # their new shards are named by no record yet
 
     async def rebuild_quickly(self, rebuilds: Sequence[Rebuild]) -> list[int | None]:
@@ -108,7 +107,7 @@ class Rebuilder:
     async def _perform(self, batch: Sequence[QuickRebuild]) -> None:
         try:
             if batch:
-                await RebuildBatch(batch, self._calls, self._scratches).perform(_QUICK_S_MAX)
+                await RebuildBatch(batch, self._calls).perform(_QUICK_S_MAX)
         finally:
             await self._abandon([write for one in batch if not one.done for write in one.writes.values()])
         for one in batch:

@@ -185,7 +185,22 @@ class Healer:
         return tally
 
     async def _walk(self, urgency: int, changed: trio.Event) -> None:
-        """Do what is as urgent as this, or more."""
+        """Do what is as urgent as this, or more. The next repairs are planned while the disks are at the last."""
+        planned, taken = trio.open_memory_channel[Sequence[Repair]](0)
+
+        async def work() -> None:
+            async for repairs in taken:
+                await self._repair(repairs)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(_AT_ONCE):
+                nursery.start_soon(work)
+            with planned:
+                await self._plan_walk(urgency, changed, planned)
+
+    async def _plan_walk(
+        self, urgency: int, changed: trio.Event, planned: trio.MemorySendChannel[Sequence[Repair]]
+    ) -> None:
         self._tally.no_brick, leisure = 0, Leisure()
         for chunk in self._chunks():
             if changed.is_set():
@@ -193,7 +208,8 @@ class Healer:
             due = [d for d in self._diagnoses(chunk) if d.needs_work and d.urgency <= urgency and self._is_due(d)]
             if due:
                 self._pace()
-                await self._treat([d for d in due if d.urgency != FALLBACK])
+                for batch in self._rehousing.batches(await self._plan([d for d in due if d.urgency != FALLBACK])):
+                    await planned.send(batch)
                 await self._strengthen([d for d in due if d.urgency == FALLBACK])
             await leisure.rest()
 
@@ -208,8 +224,8 @@ class Healer:
             left = max(1.0, since + deadline_s - trio.current_time())
             self._pacer.least_bytes_per_s = self._tally.bytes_to_move / left
 
-    async def _treat(self, diagnoses: list[Diagnosis]) -> None:
-        """Give shards that are bad a place."""
+    async def _plan(self, diagnoses: list[Diagnosis]) -> list[Repair]:
+        """Find a place for shards that are bad."""
         damaged: list[Damaged] = []
         copies: list[Repair] = []
 
@@ -226,7 +242,7 @@ class Healer:
         damaged.sort(key=lambda one: one.segment.id)
         plan = plan_repairs(damaged, candidates(self._bricks, within_reserve=True), len(damaged))
         self._tally.no_brick += plan.waiting
-        await for_each(self._rehousing.batches([*copies, *plan.repairs]), _AT_ONCE, self._repair)
+        return [*copies, *plan.repairs]
 
     def _copies(self, diagnosis: Diagnosis) -> list[Repair]:
         """Of shards on ejected bricks that cannot be computed, for none is to spare: as a drain would move them."""
@@ -237,10 +253,9 @@ class Healer:
         return [Repair(segment, tuple((i, to) for i, _, to in move.shards), diagnosis.margin) for move in moves]
 
     async def _confirm(self, diagnosis: Diagnosis) -> Diagnosis:
-        """Look at what is only suspected."""
-        verify = self._segments.verify_shard
+        """Look at what is only suspected. The mender is not told: it would do the same once more, and out of order."""
         segment = diagnosis.segment
-        missing = [i for i in sorted(diagnosis.suspects) if await verify(segment, i) is not None]
+        missing = [i for i in sorted(diagnosis.suspects) if not await self._segments.is_sound(segment, i)]
         return attrs.evolve(diagnosis, suspects=frozenset(missing))
 
     async def _repair(self, repairs: Sequence[Repair]) -> None:

@@ -162,6 +162,17 @@ async def test_an_emptied_brick_is_filled_again_in_place(tmp_path: Path) -> None
     await plant.check_whole()
 
 
+async def test_what_a_census_misses_is_the_healers_alone(tmp_path: Path) -> None:
+    """The mender used to be told of each such shard: both made it, and it was counted as damage."""
+    plant = Plant(tmp_path)
+    await plant.fill(4)
+    for path in plant.path(2).rglob("shards/*/*"):
+        path.unlink()
+    await plant.healer.heal()
+    status = plant.healer.status()
+    assert (status.shards_rebuilt, status.mending.waiting, plant.bricks.faults(BrickId(2))) == (4, 0, 0)
+
+
 async def test_damage_is_mended_at_once(tmp_path: Path) -> None:
     """A read meets a flipped byte, answers rightly, and the shard is whole again, on its brick."""
     plant = Plant(tmp_path)
