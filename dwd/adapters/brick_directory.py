@@ -255,6 +255,7 @@ class BrickDirectory:
             finally:
                 os.close(fd)
         except OSError as error:
+            self._open.drop((segment, index))  # a file that is gone would be read on, until the next start
             raise read_error(self._path, f"{purpose} shard {segment:016x}.{index}", error) from error
         except (CorruptShard, FormatTooNew) as error:
             raise self._located(segment, index, error) from error

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from dwd.codec.memory import Buffer
+from dwd.codec.memory import Buffer, joined
 from dwd.ec.layout import ShardRange
 from dwd.ec.segment_image import ShardImage
 from dwd.model.errors import BrickFault, DwError
@@ -18,6 +18,7 @@ from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.segment import Segment
 from dwd.services.bricks.brick_calls import BrickCalls, ShardWrite
 from dwd.services.bricks.bricks import Bricks
+from dwd.services.segments.halving import Problems, in_halves
 from dwd.services.segments.rebuild_batch import QuickRebuild, Rebuild, RebuildBatch
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.segments.segment_reading import SegmentReader, lost
@@ -126,7 +127,7 @@ class Rebuilder:
 
     async def _bodies(self, segment: Segment, targets: Mapping[ShardIndex, BrickId]) -> dict[ShardIndex, Buffer]:
         length = segment.protection.shard_length(segment.length)
-        problems: list[str] = []
+        problems: Problems = []
         bodies: dict[ShardIndex, Buffer] = {}
         for index in targets:
             brick = self._bricks.find(segment.bricks[index])
@@ -134,12 +135,22 @@ class Rebuilder:
                 body = await self._reader.try_shard(segment, ShardRange(index, 0, length), brick, problems)
                 bodies |= {} if body is None else {index: body}
         missing = [index for index in targets if index not in bodies]
-        if missing:
-            computed = await self._reader.compute(segment, missing, 0, length, problems)
-            if computed is None:
-                raise lost(segment, problems)
-            bodies |= computed
-        return bodies
+        return bodies | (await self._computed(segment, missing, problems) if missing else {})
+
+    async def _computed(
+        self, segment: Segment, missing: Collection[ShardIndex], problems: Problems
+    ) -> dict[ShardIndex, Buffer]:
+        """From the other shards alone: so a crash after their damaged files were removed loses no byte."""
+
+        async def compute(span: range) -> dict[ShardIndex, Buffer] | None:
+            return await self._reader.compute(segment, missing, span.start, len(span), problems)
+
+        everything = range(segment.protection.shard_length(segment.length))
+        whole = await compute(everything)
+        pieces = await in_halves(segment, everything, compute, problems) if whole is None else [whole]
+        if pieces is None:
+            raise lost(segment, problems)
+        return {index: joined(piece[index] for piece in pieces) for index in missing}
 
     async def _write(
         self, segment: Segment, images: Mapping[ShardIndex, ShardImage], targets: Mapping[ShardIndex, BrickId]

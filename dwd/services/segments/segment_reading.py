@@ -25,6 +25,7 @@ from dwd.services.bricks.brick_calls import UNREADABLE, BrickCalls, ShardRead
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.bricks.seeking import seek
 from dwd.services.segments.computed_shards import ComputedShards
+from dwd.services.segments.halving import Problems, in_halves
 from dwd.services.segments.hedging import Hedging
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.timing.allowance import allowing
@@ -82,7 +83,7 @@ class SegmentReader:
             SegmentLost: fewer than k of its shards can be read.
         """
         shard_length = segment.protection.shard_length(segment.length)
-        problems: list[str] = []
+        problems: Problems = []
         pieces: list[Buffer] = []
         for part in shard_ranges(at, length, shard_length):
             away = [number for number in segment.bricks if number not in self._online]
@@ -92,11 +93,41 @@ class SegmentReader:
                 if any(number in self._online for number in away):
                     piece = await self._read_part(segment, part, problems)
             if piece is None:
+                piece = await self._salvage(segment, part, problems)
+            if piece is None:
                 raise lost(segment, problems)
             pieces.append(piece)
         self._counters.reads += 1
         self._counters.bytes_read += length
         return joined(pieces)
+
+    async def is_readable(self, segment: Segment) -> bool:
+        """Whether k shards are sound at every place of a segment, though no k may be whole."""
+        problems: Problems = []
+        for index in range(segment.protection.width):
+            part = ShardRange(ShardIndex(index), 0, segment.protection.shard_length(segment.length))
+            if not (await self._from_bricks(segment, part, problems) or await self._salvage(segment, part, problems)):
+                return False
+        return True
+
+    async def _from_bricks(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
+        """From the shard itself, or else from the others; nothing that was computed before is used."""
+        brick = self._bricks.find(segment.bricks[part.index])
+        piece = None if brick is None else await self.try_shard(segment, part, brick, problems)
+        if piece is not None:
+            return piece
+        found = await self.compute(segment, [part.index], part.offset, part.length, problems)
+        return None if found is None else found[part.index]
+
+    async def _salvage(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
+        """A range that could not be had whole."""
+        pieces = await in_halves(
+            segment,
+            range(part.offset, part.offset + part.length),
+            lambda span: self._from_bricks(segment, ShardRange(part.index, span.start, len(span)), problems),
+            problems,
+        )
+        return None if pieces is None else joined(pieces)
 
     def _nearest(self, segment: Segment, part: ShardRange) -> ShardRange:
         """Where these bytes are best read from."""
@@ -112,7 +143,7 @@ class SegmentReader:
             for index, number in enumerate(segment.bricks)
         ]
 
-    async def _read_part(self, segment: Segment, asked: ShardRange, problems: list[str]) -> Buffer | None:
+    async def _read_part(self, segment: Segment, asked: ShardRange, problems: Problems) -> Buffer | None:
         part = self._nearest(segment, asked)
         number = segment.bricks[part.index]
         kept = self._computed.find(segment.id, part)
@@ -128,21 +159,19 @@ class SegmentReader:
 
     # -- From the shard itself -----------------------------------------------------------------------------------------
 
-    async def _read_hedged(
-        self, segment: Segment, part: ShardRange, brick: Brick, problems: list[str]
-    ) -> Buffer | None:
+    async def _read_hedged(self, segment: Segment, part: ShardRange, brick: Brick, problems: Problems) -> Buffer | None:
         """Ask the brick; compute the bytes when it fails, or when it takes too long: the first answer wins."""
         asked = ShardRead(brick, segment.id, part)
         self._hedging.note(brick.id, await self._calls.ask(asked, self._hedging.bound_s))
         if not asked.ended:
             return await self._hedge(segment, asked, problems)
         if asked.failure is not None:
-            problems.append(str(asked.failure))
+            problems.append(asked.failure)
             await self.report(segment.id, part.index, brick, asked.failure)
             return await self._compute_streamed(segment, part, problems)
         return asked.found
 
-    async def _hedge(self, segment: Segment, asked: ShardRead, problems: list[str]) -> Buffer | None:
+    async def _hedge(self, segment: Segment, asked: ShardRead, problems: Problems) -> Buffer | None:
         """Compute the bytes that a brick keeps us waiting for, unless they come first."""
         part = asked.part
         if not self._hedging.take():
@@ -161,18 +190,18 @@ class SegmentReader:
                         await asked.answered.wait()
                 race.cancel()
         if asked.failure is not None:
-            problems.append(str(asked.failure))
+            problems.append(asked.failure)
             await self.report(segment.id, part.index, asked.brick, asked.failure)
         self._counters.hedges_won += computed is not None
         return asked.found if computed is None else computed
 
-    async def try_shard(self, segment: Segment, part: ShardRange, brick: Brick, problems: list[str]) -> Buffer | None:
+    async def try_shard(self, segment: Segment, part: ShardRange, brick: Brick, problems: Problems) -> Buffer | None:
         """A range of one shard from its brick, or None with the problem noted and reported."""
         began = trio.current_time()
         try:
             return await self._calls.read(brick, segment.id, part.index, part.offset, part.length)
         except UNREADABLE as fault:
-            problems.append(str(fault))
+            problems.append(fault)
             await self.report(segment.id, part.index, brick, fault)
         finally:
             self._hedging.note(brick.id, trio.current_time() - began)
@@ -191,7 +220,7 @@ class SegmentReader:
 
     # -- From the others -----------------------------------------------------------------------------------------------
 
-    async def _compute_streamed(self, segment: Segment, part: ShardRange, problems: list[str]) -> Buffer | None:
+    async def _compute_streamed(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
         """A range of a shard without asking its brick; a stream has all that its segment lacks computed at once."""
         while (busy := self._computing.get(segment.id)) is not None:
             await busy.wait()
@@ -211,7 +240,7 @@ class SegmentReader:
         found = await self.compute(segment, [part.index], part.offset, part.length, problems)
         return None if found is None else _cut(found[part.index], 0, part.length)
 
-    async def _compute_whole(self, segment: Segment, part: ShardRange, problems: list[str]) -> Buffer | None:
+    async def _compute_whole(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
         protection = segment.protection
         lacking = {
             ShardIndex(index) for index in range(protection.k) if self._bricks.doubtful(segment.bricks[index])
@@ -226,14 +255,14 @@ class SegmentReader:
         return _cut(both[part.index], part.offset, part.length)
 
     async def compute(
-        self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: list[str]
+        self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: Problems
     ) -> dict[ShardIndex, Buffer] | None:
         """The same range of the wanted shards, from any k others; None if fewer can be read."""
         both = await self._compute(segment, wanted, offset, length, problems)
         return None if both is None else {index: both[index] for index in wanted}
 
     async def _compute(
-        self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: list[str]
+        self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: Problems
     ) -> dict[ShardIndex, Buffer] | None:
         """Also what they were computed from."""
         computation = _Computation(segment, self._sources(segment, wanted, problems), wanted, offset, length)
@@ -250,19 +279,19 @@ class SegmentReader:
         self._counters.decoding_s += computation.decoding_s
         return computation.found
 
-    def _sources(self, segment: Segment, without: Collection[ShardIndex], problems: list[str]) -> list[_Source]:
+    def _sources(self, segment: Segment, without: Collection[ShardIndex], problems: Problems) -> list[_Source]:
         """The shards that may be read: sound bricks first, then near ones, data before parity."""
         sources = []
         for reach in nearest_first(self._reaches(segment)):
             number = segment.bricks[reach.index]
             brick = self._bricks.find(number)
             if brick is None:
-                problems.append(f"shard {reach.index} is on brick {number}, which is not here")
+                problems.append(BrickFault(f"shard {reach.index} is on brick {number}, which is not here"))
             elif reach.index not in without:
                 sources.append(_Source(reach.index, brick))
         return sources
 
-    async def _gather(self, computation: "_Computation", problems: list[str]) -> None:
+    async def _gather(self, computation: "_Computation", problems: Problems) -> None:
         """Read as many shards as are needed, side by side, if so many can be read."""
         sources, available = computation.sources, computation.available
         need = computation.segment.protection.k
@@ -343,9 +372,9 @@ def _cut(body: Buffer, offset: int, length: int) -> Buffer:
     return memoryview(body)[offset : offset + length]
 
 
-def lost(segment: Segment, problems: list[str]) -> SegmentLost:
+def lost(segment: Segment, problems: Problems) -> SegmentLost:
     """What to raise when too few shards can be read."""
     return SegmentLost(
         f"segment {segment.id:016x}: fewer than the {segment.protection.k} shards needed can be read "
-        f"({'; '.join(dict.fromkeys(problems))}); bring a missing brick back, or restore the files from a backup"
+        f"({'; '.join(dict.fromkeys(map(str, problems)))}); bring a missing brick back, or restore the files from a backup"
     )

@@ -10,7 +10,7 @@ import trio
 
 from dwd.codec.memory import Writable
 from dwd.ec.layout import ShardRange
-from dwd.model.errors import NoSpace, ShardMissing
+from dwd.model.errors import BrickFault, NoSpace, ShardMissing
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
@@ -18,6 +18,7 @@ from dwd.model.segment import Segment
 from dwd.ports import Brick
 from dwd.services.bricks.brick_calls import UNREADABLE, BrickCalls
 from dwd.services.bricks.bricks import Bricks
+from dwd.services.segments.halving import Problems
 from dwd.services.segments.rebuilding import Rebuilder
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.segments.segment_reading import SegmentReader
@@ -42,6 +43,7 @@ class Segments:
         self._rebuilder = Rebuilder(volume, bricks, self._calls, self._reader, self.counters)
         self.read_nowait = self._reader.read_nowait
         self.read = self._reader.read
+        self.is_readable = self._reader.is_readable
         self.rebuild = self._rebuilder.rebuild
         self.rebuild_quickly = self._rebuilder.rebuild_quickly
 
@@ -136,10 +138,10 @@ class Segments:
         """The shards that are not there or cannot be opened; of the others only the first block is read."""
         missing: list[tuple[ShardIndex, str]] = []
         for index, number in enumerate(segment.bricks):
-            problems = [f"shard {index} is on brick {number}, which is not here"]
+            problems: Problems = [BrickFault(f"shard {index} is on brick {number}, which is not here")]
             part, brick = ShardRange(ShardIndex(index), 0, min(1, segment.length)), self.brick_set.find(number)
             if brick is None or await self._reader.try_shard(segment, part, brick, problems) is None:
-                missing.append((part.index, problems[-1]))
+                missing.append((part.index, str(problems[-1])))
         return missing
 
 

@@ -223,11 +223,11 @@ class Fsck:
         here = self._segments.bricks
         check = self._segments.verify if read_bytes else self._segments.missing_shards
         problems = await check(segment)
+        lost = len(problems) > segment.protection.m and not await self._segments.is_readable(segment)
         now = self._metadata.state.find_segment(segment.id)
         if now is None or now.bricks != segment.bricks:
             return 0  # it was freed, healed or moved while it was looked at
         absent = [i for i, _ in problems if segment.bricks[i] == NO_BRICK or segment.bricks[i] not in here]
-        lost = len(problems) > segment.protection.m
         findings.add_shards(segment, [one for one in problems if one[0] not in absent], lost=lost)
         findings.add_width(segment, absent, lost=lost)
         return len(problems)

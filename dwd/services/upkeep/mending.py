@@ -111,6 +111,15 @@ class Mender:
         bad = frozenset() if segment is None else await self._confirmed(segment, indices)
         if segment is None or not bad:
             return 0.0
+        while len(bad) > segment.protection.m:  # at different places, perhaps: then one can be made of the others
+            pauses = {index: await self._repair(segment, frozenset({index})) for index in sorted(bad)}
+            if all(pauses.values()):
+                return min(pauses.values())
+            bad = frozenset(index for index, pause in pauses.items() if pause)
+        return await self._repair(segment, bad) if bad else 0.0
+
+    async def _repair(self, segment: Segment, bad: frozenset[ShardIndex]) -> float:
+        """Seconds until it is to be tried again; 0: it is done."""
         bricks = candidates(self._segments.brick_set, within_reserve=True)
         plan = plan_repairs([Damaged(segment, bad)], bricks, 1)
         pauses = [_RETRY_S if plan.lost or plan.waiting else 0.0]

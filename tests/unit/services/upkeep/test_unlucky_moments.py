@@ -55,6 +55,41 @@ async def test_rot_in_three_shards_at_three_places(plant: Plant) -> None:
         assert b"".join(blocks) == plant.model[number]
 
 
+async def test_rot_in_more_than_m_shards_is_mended(plant: Plant) -> None:
+    """One read of everything gets through it, and all is whole again; it used to be called lost."""
+    segment = await plant.write(plant.make(b"file"), 32 * BLOCK_BYTES)
+    for index, block in enumerate((0, 7, 3, 3, 5)):
+        flip(plant.shard(segment.id, index), HEADER_BYTES + block * BLOCK_BYTES)
+    await plant.check_bytes()
+    assert len(await plant.segments.verify(segment)) == 5
+    assert await plant.segments.is_readable(segment)
+    assert await plant.healer.mender.mend_all() == {}
+    await plant.check_whole()
+
+
+async def test_a_lost_brick_is_rebuilt_past_rot_that_nobody_had_met(plant: Plant) -> None:
+    """What makes RAID lose data: three whole shards are left, but four are sound at each place."""
+    segment = await plant.write(plant.make(b"file"), 32 * BLOCK_BYTES)
+    for index in (1, 2):
+        flip(plant.shard(segment.id, index), HEADER_BYTES + index * BLOCK_BYTES)
+    await plant.destroy(segment.bricks[0])
+    plant.add_brick(7)
+    await plant.healer.heal()
+    await plant.healer.mender.mend_all()
+    await plant.check_whole()
+
+
+async def test_rot_at_one_place_of_three_shards_is_a_loss_and_nothing_is_touched(plant: Plant) -> None:
+    """Their other blocks may be all that somebody can save."""
+    segment = await plant.write(plant.make(b"file"), 32 * BLOCK_BYTES)
+    for index in range(3):
+        flip(plant.shard(segment.id, index), HEADER_BYTES + 5 * BLOCK_BYTES)
+    before = plant.changes()
+    assert not await plant.segments.is_readable(segment)
+    assert set(await plant.healer.mender.mend_all()) == {segment.id}
+    assert plant.changes() == before
+
+
 async def test_a_brick_is_removed_while_another_is_listed(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
     """That used to end the daemon."""
     take = Census.take
