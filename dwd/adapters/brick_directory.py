@@ -27,6 +27,7 @@ from dwd.adapters.cached_open import open_cached
 from dwd.adapters.direct_files import BLOCK_BYTES as DIRECT_BLOCK_BYTES
 from dwd.adapters.direct_files import DIRECT_BYTES_MIN, Staging, can_go_around, is_aligned
 from dwd.adapters.durable_files import create_file
+from dwd.adapters.kept_strays import KeptStrays
 from dwd.adapters.shard_files import OpenShard, OpenShards, OpenShardsStatistics
 from dwd.adapters.spare_files import SpareFiles
 from dwd.codec.blocks import covering_blocks, verify_blocks
@@ -39,6 +40,7 @@ from dwd.model.limits import BLOCK_BYTES
 from dwd.ports import BrickSpace
 
 _SPARE: Final = "spare"
+_STRAYS: Final = "strays"
 _SHARD_NAME: Final = re.compile(r"([0-9a-f]{16})\.(0|[1-9][0-9]?)")
 _PREFETCH_AT: Final = 2  # waits for one shard, so that a single small read does not cost a whole shard
 _VERIFY_BYTES: Final = 16 * BLOCK_BYTES  # read at a time
@@ -73,6 +75,7 @@ class BrickDirectory:
             self._folder = _folder_id(path)
             self._staging = Staging() if can_go_around(path / SUPERBLOCK) else None
             self._spares = SpareFiles(path / _SPARE)
+            self._strays = KeptStrays(path / _STRAYS)
 
     @property
     def id(self) -> BrickId:
@@ -273,6 +276,23 @@ class BrickDirectory:
                 path.unlink(missing_ok=True)
         self._open.drop((segment, index))
 
+    def set_aside(self, segment: SegmentId, index: ShardIndex) -> bool:
+        """Keep a shard out of sight for a grace; False: there is no room for that, and it stays. Blocks."""
+        self._open.drop((segment, index))
+        return self._strays.keep(self._file(segment, index))
+
+    def list_aside(self) -> list[tuple[SegmentId, ShardIndex]]:
+        """What was set aside, and may be there yet. Asks no disk."""
+        named = filter(None, map(_SHARD_NAME.fullmatch, self._strays.names()))
+        return [(SegmentId(int(match[1], 16)), ShardIndex(int(match[2]))) for match in named]
+
+    def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
+        """Let what was set aside count again, if it is of the segment with this digest. Blocks. Raises BrickFault."""
+        with brick_errors(self._path, f"take back shard {segment:016x}.{index}"):
+            is_back = self._strays.give_back(self._file(segment, index), digest)
+        self._open.drop((segment, index))
+        return is_back
+
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
         """Every shard file here, in no order; files that are none are passed over. Blocks."""
         shards = os.path.join(self._path, SHARDS)  # text: a Path takes longer to be made than its folder to be listed
@@ -288,6 +308,7 @@ class BrickDirectory:
         """Room on the device, which gets back what it cannot spare. Raises BrickFault."""
         with brick_errors(self._path, "ask for its free space"):
             self._spares.fit()
+            self._strays.expire()
             room = os.statvfs(self._path)
             device = self._path.stat().st_dev
         free = room.f_bavail * room.f_frsize + self._spares.kept_bytes

@@ -1,7 +1,9 @@
 """What nobody needs goes: orphans, dead segments, half-dead segments, bytes in the log."""
 
 import random
+import shutil
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
 
@@ -133,6 +135,29 @@ def test_shards_that_no_record_names_are_swept_at_the_next_start(daemon: Daemon)
     wait_until(lambda: not stray.exists())
     assert len(daemon.shards()) == 6
     daemon.assert_sound()
+
+
+def test_the_wrong_copy_of_the_metadata_costs_nothing_for_good(daemon: Daemon, tmp_path: Path) -> None:
+    """Its start used to delete the shards of all that was stored since the copy was made."""
+
+    def exchange(kept: str, put: str | None) -> None:
+        daemon.stop()
+        for folder in ("wal", "store"):
+            shutil.copytree(daemon.data / folder, tmp_path / kept / folder)
+            if put is not None:
+                shutil.rmtree(daemon.data / folder)
+                shutil.copytree(tmp_path / put / folder, daemon.data / folder)
+        daemon.start()
+
+    exchange("old", None)
+    client, data = daemon.client(), random.Random(1).randbytes(MIB)
+    number = client.make(b"f").number
+    client.store(number, 0, data)
+    exchange("right", "old")
+    wait_until(lambda: not daemon.shards())
+    exchange("wrong", "right")
+    daemon.assert_sound()
+    assert daemon.client().read_all(number) == data
 
 
 def test_fsck_while_everything_changes_finds_nothing(daemon: Daemon) -> None:

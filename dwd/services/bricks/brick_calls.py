@@ -195,8 +195,8 @@ class BrickCalls:
             finally:
                 self._bricks.report(brick.id, trio.current_time() - began if timed else None, failure)
 
-    async def remove(self, brick: Brick, segment: SegmentId, index: ShardIndex) -> None:
-        """Delete a shard. Raises BrickFault.
+    async def remove(self, brick: Brick, removal: Callable[[], None]) -> None:
+        """Perform what takes a shard away. Raises BrickFault.
 
         One that is given up counts as a late write: it must not take a shard that is named there anew meanwhile.
         """
@@ -204,7 +204,7 @@ class BrickCalls:
 
         def perform() -> None:
             try:
-                brick.remove_shard(segment, index)
+                removal()
             finally:
                 ended.set()
                 with suppress(trio.RunFinishedError):

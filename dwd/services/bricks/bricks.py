@@ -6,7 +6,6 @@ once after an error; one that is gone comes back only with the same uuid. A disk
 """
 
 from collections.abc import Callable, Mapping
-from enum import StrEnum
 from types import MappingProxyType
 from typing import Final, TypeVar
 
@@ -22,6 +21,7 @@ from dwd.placement.capacity import reserve_bytes
 from dwd.placement.health import BrickHealth, Health, Verdict, against, peer_medians
 from dwd.placement.rendezvous import Candidate
 from dwd.ports import Brick, BrickSpace
+from dwd.services.bricks.conditions import BrickCondition, Condition
 from dwd.services.bricks.standpoint import Standpoint
 from dwd.services.timing.allowance import allowing
 from dwd.services.timing.beats import until_next_beat
@@ -35,26 +35,6 @@ _ANSWER_S_MAX: Final = 5.0  # to a probe: a brick that takes longer counts as go
 _PROBES_MAX: Final = 8  # threads; one that hangs keeps its thread until the disk answers
 _MEASURE_S_MAX: Final = 0.5  # then a brick keeps the figures that it had
 _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # threads that measure: one for each brick
-
-
-class Condition(StrEnum):
-    """What is known of a brick at this moment."""
-
-    ONLINE = "online"
-    SUSPECTED = "suspected"  # errors, or slower than its peers: read last, and nothing new is put there
-    MISSING = "missing"  # no such folder, or no superblock in it
-    FAULTED = "faulted"  # it does not answer
-    FOREIGN = "foreign"  # another brick lies in its place
-
-
-@attrs.frozen
-class BrickCondition:
-    """A condition, why, and since when (trio's clock)."""
-
-    condition: Condition
-    evidence: str
-    is_seen: bool = True  # False: nobody has looked yet, so it says nothing against the brick
-    since: float = attrs.field(factory=trio.current_time)
 
 
 @attrs.define(eq=False)
@@ -199,6 +179,12 @@ class Bricks:
     def appearances(self, number: BrickId) -> int:
         """Rises each time a brick comes, comes back, or is replaced: it is then to be compared with the records."""
         return self._places[number].appearances
+
+    def renew(self, number: BrickId) -> None:
+        """A brick has shards that it had not a moment ago: it counts as one that has come back."""
+        self._appearances += 1
+        self._places[number].appearances = self._appearances
+        self._announce()
 
     def faults(self, number: BrickId) -> int:
         """How many operations on a brick have failed or were given up: what it did all the same is not known."""

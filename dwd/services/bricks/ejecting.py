@@ -14,7 +14,8 @@ from dwd.model.topology import Standing
 from dwd.namespace.commands import PutBrick
 from dwd.namespace.records import BrickRecord
 from dwd.placement.health import Verdict
-from dwd.services.bricks.bricks import Bricks, Condition
+from dwd.services.bricks.bricks import Bricks
+from dwd.services.bricks.conditions import Condition
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record, put
 

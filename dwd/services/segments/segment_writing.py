@@ -22,7 +22,8 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.placement.rendezvous import Chooser
 from dwd.services.bricks.brick_calls import BrickCalls, ShardWrite
-from dwd.services.bricks.bricks import Bricks, Condition
+from dwd.services.bricks.bricks import Bricks
+from dwd.services.bricks.conditions import Condition
 from dwd.services.bricks.seeking import FarSeeker
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.timing.allowance import Allowance, allowing

@@ -23,6 +23,7 @@ from dwd.services.segments.rebuilding import Rebuilder
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.segments.segment_reading import SegmentReader
 from dwd.services.segments.segment_writing import SegmentWriter
+from dwd.services.segments.shards_aside import ShardsAside
 
 PAYLOAD_SLACK = SHARDS_MAX * 64  # room behind a segment for padding its last shards
 
@@ -38,6 +39,7 @@ class Segments:
         self.on_damage: Callable[[SegmentId, ShardIndex], None] = _pass_over  # the healer's; never blocks
         self._writing = trio.CapacityLimiter(FLIGHTS_MAX)  # each holds its parity
         self._calls = BrickCalls(bricks)
+        self.aside = ShardsAside(bricks, self._calls)
         self._writer = SegmentWriter(volume, bricks, self._calls, self.counters)
         self._reader = SegmentReader(bricks, self._calls, self.counters, self._damaged)
         self._rebuilder = Rebuilder(volume, bricks, self._calls, self._reader, self.counters)
@@ -105,7 +107,7 @@ class Segments:
         """Delete a shard, if its brick is here. Raises BrickFault."""
         brick = self.brick_set.find(number)
         if brick is not None:
-            await self._calls.remove(brick, segment, index)
+            await self._calls.remove(brick, lambda: brick.remove_shard(segment, index))
 
     async def verify(self, segment: Segment) -> list[tuple[ShardIndex, str]]:
         """Read every shard whole; the damaged and missing ones, with what is wrong."""

@@ -23,7 +23,8 @@ from dwd.model.topology import Standing
 from dwd.namespace.records import BrickRecord
 from dwd.placement.holdings import shard_bytes
 from dwd.ports import Brick
-from dwd.services.bricks.bricks import Bricks, Condition
+from dwd.services.bricks.bricks import Bricks
+from dwd.services.bricks.conditions import Condition
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import put
 from dwd.services.segments.segments import Segments

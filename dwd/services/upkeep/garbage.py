@@ -2,7 +2,7 @@
 
 Rules: a brick that is away or fails stops nothing: the segment is forgotten, and its shard there is an orphan once the
 brick is back. A shard is an orphan when no record names this brick for it, nobody writes its segment, and nobody
-moves its shards. What makes it one is durable before it goes.
+moves its shards. What makes it one is durable before it goes. One of a segment without any record is only set aside.
 
 In a cluster nobody knows what others have in hand. So garbage is the leader's, and so are shards of a segment that
 has a record, for only a leader moves shards, and what an earlier one decided counts no more (lead.py); one that led
@@ -217,6 +217,7 @@ class GarbageCollector:
         self._swept[brick] = _Swept(trio.current_time(), appearances, leavings, leading=self._part.leads())
         found: list[ShardFile] = []
         with suppress(BrickFault, KeyError):  # it went: it is swept when it comes back
+            await self._segments.aside.take_back(brick, self._metadata.state.find_segment)
             async with aclosing(shards_on(self._segments.bricks[brick])) as pieces:
                 async for piece in pieces:
                     strays = await self._strays_of(brick, piece)
@@ -289,7 +290,9 @@ class GarbageCollector:
                 return False
             with self._claims.claim(shard.segment):
                 await self._metadata.barrier()  # who named another brick for it must outlive a power cut
-                await self._segments.remove_shard(shard.segment, shard.index, shard.brick)
+                is_unknown = self._record_of(shard) is None
+                remove = self._segments.aside.put if is_unknown else self._segments.remove_shard
+                await remove(shard.segment, shard.index, shard.brick)
         except (BrickFault, Unreachable, Overloaded):
             return False
         self.strays_removed += 1

@@ -15,7 +15,8 @@ from dwd.model.ids import BrickId, NodeId
 from dwd.model.topology import Standing
 from dwd.placement.health import ERRORS_SUSPECTED, Verdict
 from dwd.services.bricks import bricks as module
-from dwd.services.bricks.bricks import Bricks, Condition
+from dwd.services.bricks.bricks import Bricks
+from dwd.services.bricks.conditions import Condition
 from tests.unit.services.brick_set import VOLUME, make, record, reopener, vanished
 
 ONE = BrickId(1)

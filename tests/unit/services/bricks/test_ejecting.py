@@ -10,7 +10,7 @@ from dwd.model.ids import BrickId
 from dwd.model.topology import Standing
 from dwd.placement import health
 from dwd.services.bricks import bricks as module
-from dwd.services.bricks.bricks import Condition
+from dwd.services.bricks.conditions import Condition
 from dwd.services.bricks.ejecting import Ejector
 from tests.unit.services.plant import FOUR_TWO, Plant
 

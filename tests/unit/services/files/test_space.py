@@ -17,7 +17,8 @@ from dwd.model.units import GIB, MIB
 from dwd.namespace.state import State
 from dwd.ports import BrickSpace
 from dwd.services.bricks import bricks as module
-from dwd.services.bricks.bricks import Bricks, Condition
+from dwd.services.bricks.bricks import Bricks
+from dwd.services.bricks.conditions import Condition
 from dwd.services.files.space import SpaceKeeper
 from tests.unit.services.brick_set import make
 

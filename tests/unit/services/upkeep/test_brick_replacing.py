@@ -15,7 +15,7 @@ from dwd.model.ids import BrickId, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
 from dwd.namespace.commands import SetPolicy
-from dwd.services.bricks.bricks import Condition
+from dwd.services.bricks.conditions import Condition
 from dwd.services.upkeep import brick_replacing
 from dwd.wire.reports_bricks import BrickReport
 from dwd.wire.verbs_bricks import BrickRemoveRequest, BrickReplaceRequest

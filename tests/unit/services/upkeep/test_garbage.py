@@ -357,7 +357,7 @@ async def test_a_removal_that_fails_is_tried_again(
 
     async with trio.open_nursery() as nursery:
         with monkeypatch.context() as patch:
-            patch.setattr(plant.segments, "remove_shard", fail)
+            patch.setattr(plant.segments.aside, "put", fail)
             nursery.start_soon(plant.garbage.run_sweeps)
             await plant.garbage.swept.wait()
         assert tries
