@@ -103,11 +103,12 @@ class ScrubReport(Report, frozen=True, kw_only=True):
     damaged: int  # shards, which are mended
     deadline: UnixTime  # everything is to be read by then
     margin: Seconds  # before the deadline, at the pace of now; below 0 it will be late
+    unread: int = 0  # shards whose bricks were away
 
     @property
     def clean(self) -> bool:
-        """Whether no damage was found."""
-        return self.damaged == 0
+        """Whether every shard was read, and none was damaged."""
+        return self.damaged == self.unread == 0
 
 
 class DrainRow(msgspec.Struct, frozen=True, kw_only=True):

@@ -44,7 +44,7 @@ class WhatIfLoseRequest(Request, frozen=True, kw_only=True):
 class ScrubStartRequest(Request, frozen=True, kw_only=True):
     """Ask to read everything now."""
 
-    wait: Annotated[bool, option("return when it is done; exit code 1 if there was damage")] = False
+    wait: Annotated[bool, option("return when it is done; exit code 1 if shards were damaged or unread")] = False
 
 
 class ScrubStatusRequest(Request, frozen=True, kw_only=True):

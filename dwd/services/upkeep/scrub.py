@@ -45,6 +45,7 @@ class ScrubStatus:
     segments: int
     bytes: int
     damaged: int  # shards
+    unread: int  # shards whose bricks were away, since this node is at it
     bytes_left: int
     deadline: int  # ns since 1970: every byte is to be read by then
     margin_s: float  # how far ahead of it the pass would end at the pace of now
@@ -65,6 +66,7 @@ class _Pass:
     segments: int = 0
     bytes: int = 0
     damaged: int = 0
+    unread: int = 0
 
     def note(self) -> NoteScrub:
         """The same, for the log."""
@@ -181,11 +183,13 @@ class Scrubber:
         here = self._segments.bricks
         problems = await self._segments.verify(segment)  # which tells the healer
         now = self._metadata.state.find_segment(segment.id)
+        unread = sum(segment.bricks[index] not in here for index, _ in problems)
         if now is not None and now.bricks == segment.bricks:
-            current.damaged += sum(1 for index, _ in problems if segment.bricks[index] in here)
+            current.damaged += len(problems) - unread
+            current.unread += unread
             await self._refitter.refit(now)
         current.segments += 1
-        current.bytes += _bytes_on_bricks(segment)
+        current.bytes += _bytes_on_bricks(segment) - unread * segment.protection.shard_length(segment.length)
         self._bytes_left = max(0, self._bytes_left - _bytes_on_bricks(segment))
 
     async def _pace(self, chunk: list[Segment]) -> None:
@@ -220,6 +224,7 @@ class Scrubber:
             segments=current.segments,
             bytes=current.bytes,
             damaged=current.damaged,
+            unread=current.unread,
             bytes_left=0 if current.finished else self._bytes_left,
             deadline=deadline,
             margin_s=self._margin_s(),

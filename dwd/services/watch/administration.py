@@ -234,6 +234,7 @@ def shown_scrub(status: ScrubStatus) -> ScrubReport:
         bytes_read=status.bytes,
         bytes_left=status.bytes_left,
         damaged=status.damaged,
+        unread=status.unread,
         deadline=status.deadline // NS_PER_S,
         margin=status.margin_s,
     )

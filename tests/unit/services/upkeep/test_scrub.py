@@ -9,8 +9,9 @@ from dwd.model.protection import Protection
 from dwd.model.units import NS_PER_S
 from dwd.namespace.commands import SetProtection
 from dwd.services.upkeep.scrub import DAY_S, Scrubber
+from dwd.services.watch.administration import shown_scrub
 from dwd.wire.admin import Progress
-from tests.unit.services.plant import Plant, TrioClock, flip
+from tests.unit.services.plant import LENGTH, Plant, TrioClock, flip
 
 
 async def _whole_pass(plant: Plant) -> list[Progress]:
@@ -36,6 +37,17 @@ async def test_a_whole_pass_reads_every_shard(tmp_path: Path) -> None:
     record = plant.state.scrub()
     assert record is not None
     assert (record.segments, record.cursor, record.finished > 0) == (5, segments[-1], True)
+
+
+async def test_what_is_away_is_not_passed_as_sound(tmp_path: Path) -> None:
+    """Half of the bricks are gone: it used to say that all was read, and nothing damaged."""
+    plant = Plant(tmp_path)
+    await plant.fill(2)
+    for number in (1, 2, 3):
+        await plant.hide(number)
+    await _whole_pass(plant)
+    report = shown_scrub(plant.scrubber.status())
+    assert (report.damaged, report.unread, report.bytes_read, report.clean) == (0, 6, 6 * LENGTH // 4, False)
 
 
 async def test_damage_and_missing_files_go_to_the_healer(tmp_path: Path) -> None:
