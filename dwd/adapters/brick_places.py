@@ -50,6 +50,11 @@ class BrickPlaces:
         self._check_free(path)
         return self._make(path, id_, self._identity.bricks)
 
+    def check_replacement(self, id_: BrickId, path: Path) -> None:
+        """Refuse what replace_place() would, and change nothing."""
+        self._check_free(path, unless=self._place(id_))
+        check_unused(path)
+
     def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
         """Let a brick be in another folder, absent or empty, from which nothing can be read yet.
 

@@ -235,6 +235,12 @@ class SegmentLost(Fault):
     code = "segment-lost"
 
 
+class Stalled(Fault):
+    """Work in the background that somebody waits for does not get on. It is not given up."""
+
+    code = "stalled"
+
+
 class CorruptWal(Fault):
     """A record of the log that may have been acknowledged is damaged. Never skipped, never cut off."""
 

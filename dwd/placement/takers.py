@@ -19,6 +19,7 @@ import xxhash
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
+from dwd.placement.capacity import Room
 from dwd.placement.holdings import shard_bytes
 from dwd.placement.rendezvous import Candidate, Chooser
 
@@ -73,6 +74,25 @@ class ByWeight:
     def give(self, brick: BrickId, size: int) -> None:
         """Count."""
         self._given[brick] += size
+
+
+class WithinRoom(ByWeight):
+    """The same, as far as their devices have room; one whose room is not known takes anything."""
+
+    def __init__(self, candidates: Iterable[Candidate], rooms: Mapping[BrickId, Room]) -> None:
+        super().__init__(candidates)
+        self._device = {brick: room.device for brick, room in rooms.items()}
+        self._free = {room.device: room.free for room in rooms.values()}
+
+    def wants(self, brick: BrickId, size: int) -> bool:
+        """If it fits."""
+        return super().wants(brick, size) and (brick not in self._device or self._free[self._device[brick]] >= size)
+
+    def give(self, brick: BrickId, size: int) -> None:
+        """Count, and take the room."""
+        super().give(brick, size)
+        if brick in self._device:
+            self._free[self._device[brick]] -= size
 
 
 class Takers:

@@ -4,7 +4,7 @@ A brick of a million shards is common; a set of pairs would take a hundred megab
 """
 
 from array import array
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import AsyncGenerator, Iterator
 from itertools import islice
 from typing import Final
@@ -57,8 +57,17 @@ class Census:
         place = bisect_left(bucket, packed)
         return place < len(bucket) and bucket[place] == packed
 
+    def misses(self, segment: SegmentId, index: ShardIndex) -> bool:
+        """Whether a shard that a record names on the brick is probably not there."""
+        return segment < self.before and (segment, index) not in self
+
     def __len__(self) -> int:
         return sum(map(len, self._buckets))
+
+    def add(self, segment: SegmentId, index: ShardIndex) -> None:
+        """A shard has come to the brick since it was listed."""
+        if (segment, index) not in self:
+            insort(self._buckets[segment % _BUCKETS], _packed(segment, index))
 
     async def take(self, brick: Brick) -> None:
         """List a brick. Raises BrickFault."""

@@ -5,14 +5,14 @@ but are not built anew. What a census misses on a brick that is here is a suspic
 is done: the census is of a moment.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import Final
 
 import attrs
 import trio
 
-from dwd.model.ids import NO_BRICK, BrickId, ShardIndex
+from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.model.topology import Standing
 from dwd.namespace.records import BrickRecord
@@ -111,7 +111,7 @@ class Diagnostician:
     def diagnose(self, segment: Segment, whereabouts: Mapping[BrickId, Whereabouts]) -> Diagnosis | None:
         """What is wrong with it; None: nothing."""
         places = [whereabouts.get(brick, Whereabouts.GONE) for brick in segment.bricks]
-        suspects = self._suspects(segment, places) if self.censuses else frozenset()
+        suspects = self.suspects(segment) if self.censuses else frozenset()
         if segment.wanted is None and not suspects and places.count(Whereabouts.HERE) == len(places):
             return None
 
@@ -127,15 +127,21 @@ class Diagnostician:
             leaving=those(Whereabouts.LEAVING),
         )
 
-    def _suspects(self, segment: Segment, places: Sequence[Whereabouts]) -> frozenset[ShardIndex]:
-        """What is not there, by the censuses of bricks that are here."""
-        found = set[ShardIndex]()
-        for position, (brick, place) in enumerate(zip(segment.bricks, places, strict=True)):
-            index, census = ShardIndex(position), self.censuses.get(brick)
-            is_here = place in {Whereabouts.HERE, Whereabouts.LEAVING}
-            if is_here and census is not None and segment.id < census.before and (segment.id, index) not in census:
-                found.add(index)
-        return frozenset(found)
+    def suspects(self, segment: Segment) -> frozenset[ShardIndex]:
+        """What is not there, by the censuses of bricks that are here. Any thread may ask."""
+        return frozenset(
+            ShardIndex(index)
+            for index, brick in enumerate(segment.bricks)
+            if (census := self.censuses.get(brick)) is not None
+            and self._bricks.find(brick) is not None
+            and census.misses(segment.id, ShardIndex(index))
+        )
+
+    def found(self, segment: SegmentId, shards: Iterable[tuple[ShardIndex, BrickId]]) -> None:
+        """These are on their bricks, whatever a census said."""
+        for index, brick in shards:
+            if brick in self.censuses:
+                self.censuses[brick].add(segment, index)
 
 
 def candidates(bricks: Bricks, *, within_reserve: bool) -> list[Candidate]:

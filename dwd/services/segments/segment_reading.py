@@ -121,7 +121,7 @@ class SegmentReader:
 
     async def _salvage(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
         """A range that could not be had whole."""
-        pieces = await in_halves(
+        pieces: list[Buffer] | None = await in_halves(
             segment,
             range(part.offset, part.offset + part.length),
             lambda span: self._from_bricks(segment, ShardRange(part.index, span.start, len(span)), problems),
@@ -374,7 +374,8 @@ def _cut(body: Buffer, offset: int, length: int) -> Buffer:
 
 def lost(segment: Segment, problems: Problems) -> SegmentLost:
     """What to raise when too few shards can be read."""
+    why = "; ".join(dict.fromkeys(map(str, problems)))
     return SegmentLost(
         f"segment {segment.id:016x}: fewer than the {segment.protection.k} shards needed can be read "
-        f"({'; '.join(dict.fromkeys(map(str, problems)))}); bring a missing brick back, or restore the files from a backup"
+        f"({why}); bring a missing brick back, or restore the files from a backup"
     )

@@ -3,7 +3,7 @@
 Pure over what it is given; each refusal says what is in the way and what to do instead.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 import attrs
 
@@ -11,10 +11,23 @@ from dwd.model.errors import BrickInUse, NotSafe, TooSmall
 from dwd.model.ids import BrickId
 from dwd.namespace.state import State
 from dwd.placement.balance import Shortfall, drain_shortfall
+from dwd.placement.capacity import reserve_bytes
 from dwd.placement.losses import Fate
 from dwd.placement.rendezvous import Candidate
+from dwd.placement.takers import Takers, WithinRoom
+from dwd.ports import BrickSpace
 from dwd.services.metadata.snapshots import Beat
-from dwd.services.upkeep.exposure import EXAMPLES, BadShards, Exposed, Held, expose, held_on, judge_drain, judge_loss_of
+from dwd.services.upkeep.exposure import (
+    EXAMPLES,
+    BadShards,
+    Exposed,
+    Held,
+    bytes_without_room,
+    expose,
+    held_on,
+    judge_drain,
+    judge_loss_of,
+)
 
 
 @attrs.frozen
@@ -25,6 +38,15 @@ class DrainCost:
     shortfall: Shortfall | None
     exposed: Exposed | None  # with a shortfall: what would stay
     is_last: bool  # no other takes anything
+    without_room: int  # bytes of shards that fit on no other brick, short of its reserve
+
+    @property
+    def obstacle(self) -> str:
+        """Why the brick cannot be emptied; empty: it can."""
+        if self.shortfall is not None:
+            return self.shortfall.reason
+        lacking = f"{self.without_room} of its {self.held.bytes} bytes find no room; delete files, or add a brick"
+        return lacking if self.without_room else ""
 
 
 @attrs.frozen
@@ -40,13 +62,28 @@ class LossCost:
         return self.exposed.segments(Fate.UNREADABLE)
 
 
-def drain_cost(state: State, brick: BrickId, candidates: Iterable[Candidate], beat: Beat) -> DrainCost:
+def drain_cost(
+    state: State, brick: BrickId, candidates: Iterable[Candidate], rooms: Mapping[BrickId, BrickSpace], beat: Beat
+) -> DrainCost:
     """What is to be moved, and whether there is a place for it."""
     known = list(candidates)
     is_last = not any(one.weight > 0 and one.brick != brick for one in known)
     shortfall = drain_shortfall(state.segments(b"S"), {brick}, known)
     exposed = None if shortfall is None else expose(state, judge_drain(brick, known), EXAMPLES, beat)
-    return DrainCost(held_on(state, beat).get(brick, Held()), shortfall, exposed, is_last)
+    held = held_on(state, beat).get(brick, Held())
+    others = [attrs.evolve(one, weight=0.0) if one.brick == brick else one for one in known]
+    takers = Takers(others, WithinRoom(others, _rooms_for_drain(rooms, brick, held)))
+    return DrainCost(held, shortfall, exposed, is_last, bytes_without_room(state, brick, takers, beat))
+
+
+def _rooms_for_drain(rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held: Held) -> dict[BrickId, BrickSpace]:
+    """The reserve is not for a drain; bricks on the device of the one that leaves get what that frees."""
+
+    def free(room: BrickSpace) -> int:
+        freed = held.bytes if leaving in rooms and rooms[leaving].device == room.device else 0
+        return max(0, room.free - reserve_bytes(room.total)) + freed
+
+    return {brick: attrs.evolve(room, free=free(room)) for brick, room in rooms.items()}
 
 
 def loss_cost(state: State, brick: BrickId, gone: Collection[BrickId], bad: BadShards, beat: Beat) -> LossCost:
@@ -62,8 +99,8 @@ def check_drain(brick: BrickId, cost: DrainCost) -> None:
             f"brick {brick} is the last that takes anything: nothing could be written any more, and its "
             f"{cost.held.shards} shards could go nowhere; add a brick first"
         )
-    if cost.shortfall is not None:
-        raise NotSafe(f"brick {brick} cannot be emptied: {cost.shortfall.reason}")
+    if cost.obstacle:
+        raise NotSafe(f"brick {brick} cannot be emptied: {cost.obstacle}")
 
 
 def check_replacement(brick: BrickId, cost: LossCost, *, works: bool, force: bool) -> None:

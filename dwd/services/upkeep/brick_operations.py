@@ -4,6 +4,7 @@ Rules: what can be refused is refused before anything changes; what a crash leav
 are moved by the mover and the healer, which go by the records.
 """
 
+import math
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
@@ -12,7 +13,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import BadConfig, NothingToDo
+from dwd.model.errors import BadConfig, NothingToDo, Stalled
 from dwd.model.ids import BrickId, LogIndex, NodeId
 from dwd.model.topology import Domain, Standing, default_domain, parse_domain
 from dwd.model.units import NS_PER_S
@@ -32,6 +33,7 @@ from dwd.wire.reports_bricks import BalanceReport, BrickListReport, BrickReport,
 
 _WEIGHT_MAX: Final = 1e9  # and as much below 1: placement divides weights by each other
 _POLL_S: Final = 0.5
+_STALLED_S: Final = 150.0  # the mover has tried twice more by then
 _POLL_SHARE: Final = 10  # so many times as long as a count takes is waited before the next
 _BALANCE_MOVES_MAX: Final = 10_000  # of an estimate; what is beyond them is in its sums
 
@@ -120,8 +122,9 @@ class BrickOperations:
             NotSafe: it is the last that takes anything, or what it holds has no place elsewhere.
         """
         self.register.record(number)
-        known = candidates(self.register.bricks, within_reserve=True)
-        cost = await self.snapshots.ask(lambda state, beat: drain_cost(state, number, known, beat))
+        await self.register.bricks.measure()
+        known, rooms = candidates(self.register.bricks, within_reserve=True), self.register.bricks.rooms()
+        cost = await self.snapshots.ask(lambda state, beat: drain_cost(state, number, known, rooms, beat))
         if not force:
             check_drain(number, cost)
         if not dry_run:
@@ -144,8 +147,8 @@ class BrickOperations:
         self.mover.wake()
 
     async def wait_empty(self, number: BrickId, show: ShowProgress) -> None:
-        """Until no record names a brick that drains, or it does not drain any more."""
-        total = 0
+        """Until no record names a brick that drains, or it does not drain any more. Raises Stalled."""
+        total, least, moved_at = 0, math.inf, trio.current_time()
         while self.register.standing(number) == "draining":
             began = trio.current_time()
             held = await self.register.held(number)
@@ -153,6 +156,11 @@ class BrickOperations:
             show(Progress(total - held.bytes, total, "bytes", f"off brick {number}"))
             if not held.shards:
                 return
+            if held.shards < least:
+                least, moved_at = held.shards, began
+            elif began - moved_at > _STALLED_S:
+                why = self.mover.status().problem or "no other brick takes them, or it cannot be read"
+                raise Stalled(f"brick {number} has kept its last {held.shards} shards for {_STALLED_S:.0f} s: {why}")
             await trio.sleep(max(_POLL_S, _POLL_SHARE * (trio.current_time() - began)))
 
     # ---- weigh, balance ----
@@ -218,4 +226,4 @@ def _check_weight(weight: float) -> None:
 def _drain_warning(cost: DrainCost) -> str:
     if cost.is_last:
         return "it is the last brick that takes anything: until there is another, nothing can be written"
-    return "" if cost.shortfall is None else cost.shortfall.reason
+    return cost.obstacle

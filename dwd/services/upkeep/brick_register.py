@@ -64,6 +64,9 @@ class Places(Protocol):
     def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
         """Make an absent or empty folder a brick."""
 
+    def check_replacement(self, id_: BrickId, path: Path) -> None:
+        """Refuse what replace_place() would, and change nothing."""
+
     def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
         """Let a brick be in another folder, absent or empty."""
 

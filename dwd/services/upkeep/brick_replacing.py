@@ -12,7 +12,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import BrickFault, BrickInUse, NotSafe, Overloaded
+from dwd.model.errors import BrickFault, BrickInUse, NotSafe, Overloaded, Stalled
 from dwd.model.ids import BrickId
 from dwd.model.topology import Standing
 from dwd.ports import BrickSpace
@@ -61,6 +61,7 @@ class BrickReplacing:
             cost = await self._cost(number)
             if not begun:
                 check_replacement(number, cost, works=working(self.register.bricks, number), force=force)
+                await trio.to_thread.run_sync(self.register.places.check_replacement, number, folder)
                 check_room(number, cost.held, (await trio.to_thread.run_sync(self.room_of, folder)).free)
             if not dry_run:
                 if not begun:
@@ -101,18 +102,23 @@ class BrickReplacing:
             raise Overloaded(f"writes that may be for brick {number} have not ended for {_WRITES_S_MAX:.0f} s")
 
     async def wait_rebuilt(self, number: BrickId, show: ShowProgress) -> None:
-        """Until a brick has what the records name there, or healing has nothing that it could do about it."""
-        idle_since = trio.current_time()
+        """Until a brick has what the records name there. Raises Stalled: it went, or healing can do no more."""
+        idle_since, most = trio.current_time(), 0
         while (brick := self.register.bricks.find(number)) is not None:
             there, held = 0, await self.register.held(number)
             async for piece in shards_on(brick):
                 there += len(piece)
             show(Progress(min(there, held.shards), held.shards, "shards", f"on brick {number}"))
-            if self.healer.status().state == "healing":
-                idle_since = trio.current_time()
-            if there >= held.shards or trio.current_time() - idle_since > _IDLE_S_MAX:
+            healing = self.healer.status()
+            if there >= held.shards:
                 return
+            if there > most or healing.state == "healing":
+                idle_since, most = trio.current_time(), there
+            elif trio.current_time() - idle_since > _IDLE_S_MAX:
+                why = healing.problem or "too few of their other shards can be read"
+                raise Stalled(f"brick {number} is replaced, and lacks {held.shards - there} shards: {why}")
             await trio.sleep(_POLL_S)
+        raise Stalled(f"brick {number} went while it was rebuilt: {self.register.evidence(number)}")
 
     async def remove(self, number: BrickId, *, force: bool, dry_run: bool) -> BrickReport:
         """Forget a brick; its folder stays as it is.

@@ -4,12 +4,12 @@ Over a state that does not change meanwhile. Memory is bounded by the number of 
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, TypeAlias, TypeVar
 
 import attrs
 
-from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, SegmentId, ShardIndex
+from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, ShardIndex
 from dwd.model.segment import Segment
 from dwd.model.shown import shown_name
 from dwd.namespace.locating import exposures, paths
@@ -27,7 +27,7 @@ _FATES: Final = tuple(Fate)  # the worst first
 _SOUND: Final = len(_FATES)
 
 
-BadShards: TypeAlias = Mapping[SegmentId, Collection[ShardIndex]]  # known to be damaged, on bricks that are here
+BadShards: TypeAlias = Callable[[Segment], Collection[ShardIndex]]  # damaged or absent, on bricks that are here
 
 
 @attrs.frozen
@@ -69,7 +69,7 @@ def judge_loss(gone: Collection[BrickId], bad: BadShards) -> Judge:
     """What becomes of a segment without these bricks, and these shards."""
 
     def judge(segment: Segment) -> Judged | None:
-        missing = missing_shards(segment, gone, bad.get(segment.id, ()))
+        missing = missing_shards(segment, gone, bad(segment))
         if not missing:
             return None
         left = margin(segment, missing)
@@ -96,10 +96,10 @@ def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> Judge:
     return judge
 
 
-def expose(state: State, judge: Judge, limit: int, beat: Beat, candidates: Iterable[Candidate] = ()) -> Exposed:
+def expose(state: State, judge: Judge, limit: int, beat: Beat, takers: Takers | None = None) -> Exposed:
     """Count it all. A file counts once, by the worst that becomes of it; its bytes count by what becomes of each.
 
-    `candidates`: who could take what is built anew.
+    `takers`: who could take what is built anew.
     """
     files, sizes, segments = Counter[int](), Counter[int](), Counter[int]()
     first: dict[int, list[InodeNumber]] = {code: [] for code in range(_SOUND)}
@@ -110,7 +110,7 @@ def expose(state: State, judge: Judge, limit: int, beat: Beat, candidates: Itera
         if worst < _SOUND and len(first[worst]) < limit:
             first[worst].append(exposure.number)
     rebuild = touched = homeless = 0
-    takers = Takers(candidates)
+    takers = takers or Takers(())
     for segment in _beaten(state.segments(b"S"), beat):
         judged = judge(segment)
         segments[_code(judged)] += 1
@@ -143,6 +143,12 @@ def _homeless(segment: Segment, missing: Collection[ShardIndex], takers: Takers)
             return len(lost) - placed
         has.add(taker)
     return 0
+
+
+def bytes_without_room(state: State, leaving: BrickId, takers: Takers, beat: Beat) -> int:
+    """Of the shards on a brick, those that nobody could take."""
+    held = (segment for segment in _beaten(state.segments(b"S"), beat) if leaving in segment.bricks)
+    return sum(shard_bytes(one) for one in held if takers.take(one, set(one.bricks) - {leaving}) is None)
 
 
 def held_on(state: State, beat: Beat) -> dict[BrickId, Held]:

@@ -6,7 +6,7 @@ to be done, and a brick that is lost meanwhile changes the order. What has no br
 that cannot be read stops nothing; it is tried again, slowly.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from types import MappingProxyType
 from typing import Final, Literal
@@ -15,7 +15,7 @@ import attrs
 import trio
 
 from dwd.model.errors import BrickFault, NoSpace, SegmentLost
-from dwd.model.ids import BrickId, SegmentId, ShardIndex
+from dwd.model.ids import BrickId, SegmentId
 from dwd.model.segment import Segment
 from dwd.namespace.converting import plan_upgrade
 from dwd.placement.balance import plan_drain
@@ -27,6 +27,7 @@ from dwd.services.segments.rebuild_batch import Rebuild
 from dwd.services.segments.segments import Segments
 from dwd.services.timing.concurrently import for_each
 from dwd.services.timing.leisure import Leisure
+from dwd.services.upkeep.exposure import BadShards
 from dwd.services.upkeep.healing_tally import HealingStatus, Tally
 from dwd.services.upkeep.mending import Mender
 from dwd.services.upkeep.rehousing import Rehousing
@@ -256,6 +257,7 @@ class Healer:
         """Look at what is only suspected. The mender is not told: it would do the same once more, and out of order."""
         segment = diagnosis.segment
         missing = [i for i in sorted(diagnosis.suspects) if not await self._segments.is_sound(segment, i)]
+        self._diagnostician.found(segment.id, [(i, segment.bricks[i]) for i in diagnosis.suspects.difference(missing)])
         return attrs.evolve(diagnosis, suspects=frozenset(missing))
 
     async def _repair(self, repairs: Sequence[Repair]) -> None:
@@ -268,6 +270,7 @@ class Healer:
                 self._note_failure(outcome)
             else:
                 self._tally.note_done(repair)
+                self._diagnostician.found(repair.segment.id, repair.mend if outcome else ())
 
     def _note_failure(self, failure: NoSpace | BrickFault) -> None:
         self._tally.failed += 1
@@ -301,9 +304,10 @@ class Healer:
         except (NoSpace, BrickFault) as failure:
             self._note_failure(failure)
 
-    def bad_shards(self) -> Mapping[SegmentId, Collection[ShardIndex]]:
-        """Known to be damaged, on bricks that are here, and not mended yet."""
-        return self.mender.waiting()
+    def bad_shards(self) -> BadShards:
+        """On bricks that are here: damaged and not mended yet, or still to be rebuilt there."""
+        damaged = self.mender.waiting()
+        return lambda segment: self._diagnostician.suspects(segment).union(damaged.get(segment.id, ()))
 
     def status(self) -> HealingStatus:
         """An immutable snapshot."""

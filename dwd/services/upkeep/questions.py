@@ -19,6 +19,7 @@ from dwd.namespace.queries import list_directory
 from dwd.namespace.state import State
 from dwd.placement.holdings import shard_bytes
 from dwd.placement.losses import margin, missing_shards
+from dwd.placement.takers import Takers, WithinRoom
 from dwd.services.metadata.snapshots import BEAT_EVERY, Beat, ShowProgress, Snapshots
 from dwd.services.segments.diagnosis import candidates
 from dwd.services.upkeep.brick_register import BrickRegister
@@ -29,6 +30,7 @@ from dwd.wire.reports_protection import BrickShare, SegmentPlace, WhatIfReport, 
 
 _PAGE: Final = 256  # entries of a directory, or extents of a file
 _NODE: Final = "node:"
+_ALL_GONE: Final = "no node would be left: the metadata go too, and with them the smallest files, which lie in them"
 
 
 @attrs.define
@@ -57,7 +59,7 @@ class _Gathered:
         if segment is None:
             self.inline += portion.bytes
             return
-        missing = missing_shards(segment, self.gone, self.bad.get(segment.id, ()))
+        missing = missing_shards(segment, self.gone, self.bad(segment))
         left = margin(segment, missing)
         self.worst = left if self.worst is None else min(self.worst, left)
         self.unreadable += portion.bytes if left < 0 else 0
@@ -175,7 +177,8 @@ class Questions:
         gone = lost | self.register.absent()
         judge = judge_loss(gone, self.healer.bad_shards())
         left = [one for one in candidates(self.register.bricks, within_reserve=True) if one.brick not in gone]
-        found: Exposed = await self.snapshots.ask(lambda state, beat: expose(state, judge, limit, beat, left), show)
+        takers = Takers(left, WithinRoom(left, self.register.bricks.rooms()))  # healing may use the reserve
+        found: Exposed = await self.snapshots.ask(lambda state, beat: expose(state, judge, limit, beat, takers), show)
         rate = self.rate()
         return WhatIfReport(
             lost=tuple(sorted(lost)),
@@ -188,8 +191,12 @@ class Questions:
             rate_is=rate.source,
             seconds=None if found.homeless else rate.seconds(found.touched_bytes),
             waiting=found.homeless,
-            warning=_never(found.homeless) if found.homeless else "",
+            warning=_ALL_GONE if self._takes_the_metadata(names) else _never(found.homeless) if found.homeless else "",
         )
+
+    def _takes_the_metadata(self, names: Collection[str]) -> bool:
+        """Whether every node is named."""
+        return all(f"{_NODE}{one.node}" in names for one in self.register.present())
 
     def _named(self, names: Collection[str]) -> set[BrickId]:
         """The bricks that were said: by id, or all of a node."""
@@ -206,7 +213,7 @@ class Questions:
 
 def _never(homeless: int) -> str:
     return (
-        f"{homeless} shards would have no brick to be rebuilt on: protection never comes back by itself, "
+        f"{homeless} shards would have no brick with room to be rebuilt on: protection never comes back by itself, "
         "until a brick is added or replaced"
     )
 

@@ -43,7 +43,16 @@ class Yard:
         self.membership = Membership(self.group, self.group, plant.metadata, trio.lowlevel.checkpoint)
         snapshots = Snapshots(cast("Consensus", FlushedConsensus()), plant.snapshot)
         self.nodes = NodeOperations(
-            *(self.group, self.group, plant.metadata, plant.bricks, snapshots, dict, self.membership, plant.mover.wake)
+            *(
+                self.group,
+                self.group,
+                plant.metadata,
+                plant.bricks,
+                snapshots,
+                lambda: lambda _: (),
+                self.membership,
+                plant.mover.wake,
+            )
         )
 
     def standing(self, number: int) -> NodeStanding:

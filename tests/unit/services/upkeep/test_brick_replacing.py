@@ -10,17 +10,18 @@ import pytest
 import trio
 
 from dwd.adapters.folder_room import room_of
-from dwd.model.errors import BadConfig, BrickInUse, NotSafe, Overloaded, TooSmall, UnknownBrick, VolumeMismatch
+from dwd.model.errors import BadConfig, BrickInUse, NotSafe, Overloaded, Stalled, TooSmall, UnknownBrick, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
 from dwd.namespace.commands import SetPolicy
 from dwd.services.bricks.conditions import Condition
 from dwd.services.upkeep import brick_replacing
+from dwd.services.upkeep.pacing import Budget
 from dwd.wire.reports_bricks import BrickReport
 from dwd.wire.verbs_bricks import BrickRemoveRequest, BrickReplaceRequest
 from tests.unit.services.office import Office
-from tests.unit.services.plant import flip
+from tests.unit.services.plant import flip, until
 
 TWO = BrickId(2)
 
@@ -63,6 +64,30 @@ async def test_a_brick_that_was_lost_a_moment_ago_is_replaced(office: Office, tm
     assert office.plant.bricks.find(TWO) is not None
     report = await office.replacing.replace(TWO, tmp_path / "new", force=False, dry_run=False)
     assert (report.standing, report.shards) == ("active", 4)
+
+
+async def test_a_dry_run_refuses_the_folders_that_the_real_one_would(office: Office, tmp_path: Path) -> None:
+    """One that holds something, one whose disk is not mounted, another brick."""
+    await lose(office, 2)
+    (tmp_path / "used" / "photos").mkdir(parents=True)
+    for folder in (tmp_path / "used", tmp_path / "not" / "mounted", office.plant.path(3)):
+        with pytest.raises((BadConfig, VolumeMismatch)):
+            await office.replacing.replace(TWO, folder, force=False, dry_run=True)
+
+
+async def test_a_new_brick_counts_for_what_it_has_been_given(office: Office, tmp_path: Path) -> None:
+    """Two are being rebuilt, and somebody asks about a third: it used to be said that nothing would be lost."""
+    for number in (1, 2):
+        await lose(office, number)
+        await office.replacing.replace(BrickId(number), tmp_path / f"new-{number}", force=False, dry_run=False)
+    office.plant.pacer.budget = Budget(bytes_per_s=1)
+    await office.plant.pacer.spend(1 << 20, 1)  # so nothing more is begun
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(office.plant.healer.heal)
+        await until(lambda: office.plant.healer.status().surveyed)
+        report = await office.questions.what_if(["3"], 10, office.shown.append)
+        nursery.cancel_scope.cancel()
+    assert [(row.fate, row.files) for row in report.exposed] == [("unreadable", 4)]
 
 
 async def test_a_dry_run_replaces_nothing(office: Office, tmp_path: Path) -> None:
@@ -230,7 +255,7 @@ async def test_the_last_brick_is_not_removed(tmp_path: Path) -> None:
 async def test_waiting_ends_when_healing_can_do_no_more(
     office: Office, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What cannot be computed any more is not waited for."""
+    """What cannot be computed any more is not waited for, and not called done."""
     monkeypatch.setattr(brick_replacing, "_IDLE_S_MAX", 0.05)
     await lose(office, 2)
     segment = next(iter(office.plant.state.segments(b"S")))
@@ -240,6 +265,7 @@ async def test_waiting_ends_when_healing_can_do_no_more(
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(office.plant.healer.run)
-            await office.replacing.wait_rebuilt(TWO, office.shown.append)
+            with pytest.raises(Stalled, match="is replaced, and lacks"):
+                await office.replacing.wait_rebuilt(TWO, office.shown.append)
             nursery.cancel_scope.cancel()
     assert os.listdir(tmp_path / "new")

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from dwd.model.errors import SegmentLost
+from dwd.model.ids import BrickId
 from tests.unit.services.plant import LENGTH, Plant
 
 
@@ -48,3 +49,14 @@ async def test_a_look_that_is_cancelled_is_not_the_last(tmp_path: Path) -> None:
         await plant.bricks.inspect(number)
     await plant.bring_back(number)
     assert number in plant.bricks.online()
+
+
+async def test_what_a_census_misses_is_the_healers_alone(tmp_path: Path) -> None:
+    """The mender used to be told of each such shard: both made it, and it was counted as damage."""
+    plant = Plant(tmp_path)
+    await plant.fill(4)
+    for path in plant.path(2).rglob("shards/*/*"):
+        path.unlink()
+    await plant.healer.heal()
+    status = plant.healer.status()
+    assert (status.shards_rebuilt, status.mending.waiting, plant.bricks.faults(BrickId(2))) == (4, 0, 0)

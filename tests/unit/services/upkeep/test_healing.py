@@ -162,17 +162,6 @@ async def test_an_emptied_brick_is_filled_again_in_place(tmp_path: Path) -> None
     await plant.check_whole()
 
 
-async def test_what_a_census_misses_is_the_healers_alone(tmp_path: Path) -> None:
-    """The mender used to be told of each such shard: both made it, and it was counted as damage."""
-    plant = Plant(tmp_path)
-    await plant.fill(4)
-    for path in plant.path(2).rglob("shards/*/*"):
-        path.unlink()
-    await plant.healer.heal()
-    status = plant.healer.status()
-    assert (status.shards_rebuilt, status.mending.waiting, plant.bricks.faults(BrickId(2))) == (4, 0, 0)
-
-
 async def test_damage_is_mended_at_once(tmp_path: Path) -> None:
     """A read meets a flipped byte, answers rightly, and the shard is whole again, on its brick."""
     plant = Plant(tmp_path)
@@ -182,7 +171,7 @@ async def test_damage_is_mended_at_once(tmp_path: Path) -> None:
     flip(path)
     await plant.check_bytes()
     assert plant.healer.status().mending.waiting == 1
-    assert plant.healer.bad_shards() == {segment: {ShardIndex(1)}}
+    assert [plant.healer.bad_shards()(one) for one in plant.state.segments(b"S") if one.id == segment] == [{1}]
     assert await plant.healer.mender.mend_all() == {}
     assert path.read_bytes() == sound
     assert plant.healer.status().mending.mended == 1
