@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal
+from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.topology import Domain, Level, Standing, parse_domain
 from dwd.namespace.records import BrickRecord
@@ -248,7 +248,7 @@ class Bricks:
             place.health.observe(trio.current_time(), seconds or 0.0, evidence)
         if isinstance(failure, NoSpace):
             self._fill(place)
-        elif isinstance(failure, BrickFault):
+        elif isinstance(failure, BrickFault) and not isinstance(failure, ShardMissing):  # a new brick lacks them all
             place.faults += 1
             self._doubt.set()
 

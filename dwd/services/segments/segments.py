@@ -10,7 +10,7 @@ import trio
 
 from dwd.codec.memory import Writable
 from dwd.ec.layout import ShardRange
-from dwd.model.errors import BrickFault, NoSpace, ShardMissing
+from dwd.model.errors import BrickFault, NoSpace
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
@@ -132,9 +132,10 @@ class Segments:
         if brick is None:
             return False
         try:
-            return await self._calls.call(brick, lambda: _has(brick, segment.id, index))
+            await self._calls.call(brick, lambda: brick.verify_shard(segment.id, index))
         except UNREADABLE:
             return False
+        return True
 
     async def missing_shards(self, segment: Segment) -> list[tuple[ShardIndex, str]]:
         """The shards that are not there or cannot be opened; of the others only the first block is read."""
@@ -145,15 +146,6 @@ class Segments:
             if brick is None or await self._reader.try_shard(segment, part, brick, problems) is None:
                 missing.append((part.index, str(problems[-1])))
         return missing
-
-
-def _has(brick: Brick, segment: SegmentId, index: ShardIndex) -> bool:
-    """In a thread. A file that is expected to be absent is no fault, after which all bricks would be looked at."""
-    try:
-        brick.verify_shard(segment, index)
-    except ShardMissing:
-        return False
-    return True
 
 
 def _pass_over(segment: SegmentId, index: ShardIndex) -> None:

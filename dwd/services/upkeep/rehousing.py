@@ -26,7 +26,7 @@ from dwd.services.upkeep.pacing import Pacer
 
 _T = TypeVar("_T")
 
-_BATCH: Final = 8  # segments; their new shards are made one after the other, so memory holds one segment's
+_BATCH: Final = 4  # segments, made one after the other; a stream that begins shares the disks with what is under way
 
 Rehoused: TypeAlias = bool | SegmentLost | NoSpace | BrickFault  # done, or passed over, or why not
 
