@@ -50,7 +50,7 @@ def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, 
     """Let a handler of pyfuse3 raise what the engine raises, and meter it: its name is the operation.
 
     Every request passes here, so what is done for all of them is written out, and calls are left to the rare ones.
-    Between two requests the core has run other programs: each instruction here costs 0.05 % of a create (ADR 19).
+    Between two requests the core has run other programs: each object that is touched here must be fetched anew (ADR 19).
     """
     meter = METERS[handler.__name__]
     _ASKERS[meter.operation] = _asker_of(handler)
@@ -68,7 +68,7 @@ def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, 
         except DwError as error:
             _end(meter, args, began, error)
             raise pyfuse3.FUSEError(errno_of(error)) from None
-        if perf_counter() - began < TRACER.plain_s:
+        if perf_counter() - began < REQUESTS.plain_s:
             meter.plain += 1
             return result
         _end(meter, args, began, None)

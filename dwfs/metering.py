@@ -1,8 +1,8 @@
 """What this process counts of the kernel's requests: one process is one mount, so each operation has one meter.
 
-Rules (ADR 19): every request is counted. One that is plain (quick, successful, nothing kept for a trace) costs a look
-at the clock and two additions: it is booked with its run, with the thread and the time of the last plain one
-that was sampled. All others are booked by themselves, and so is the first of a run. A run is one
+Rules (ADR 19): every request but FORGET and RELEASE is counted. One that is plain (quick, successful, nothing kept for
+a trace) costs a look at the clock and two additions: it is booked with its run, with the thread and the time of the
+last plain one that was sampled. All others are booked by themselves, and so is the first of a run. A run is one
 request, and grows only while they come quickly.
 """
 
@@ -17,10 +17,10 @@ from dwd.wire.metrics_mount import OPERATIONS
 from dwfs.lately import LATELY
 from dwfs.tracing import TRACER
 
-_RUN_MAX: Final = 1024  # requests
+_RUN_MAX: Final = 2048  # requests
 _BUSY_S: Final = 0.01  # runs grow while one lasts less than this for each request that it might have had,
-_RUN_S_MAX: Final = 0.25  # and less than this in all
-_GROWTH: Final = 1.03
+_RUN_S_MAX: Final = 0.5  # and less than this in all
+_GROWTH: Final = 1.1
 
 
 class Meter:

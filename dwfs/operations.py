@@ -237,9 +237,8 @@ class Operations(pyfuse3.Operations):
         """Make a file durable."""
         await self._files.fsync(fh)
 
-    @answering
     async def release(self, fh: pyfuse3.FileHandleT) -> None:
-        """A handle is closed."""
+        """A handle is closed. Like forget it is not metered: it cannot fail or wait, and no program waits for it."""
         self._files.release(fh)
 
     @answering

@@ -3,7 +3,8 @@
 Rules: an operation that calls the daemon keeps which calls it made and how long they took, in a list that nobody looks
 at if it was neither drawn nor slow nor failed; one that calls nobody mostly never comes here (ADR 19).
 An operation that is drawn says so in its calls; one that turns out slow or failed gets its spans from what
-was kept, under the ids that the daemon computes as well (dwd.model.trace) for its longest call.
+was kept, under the ids that the daemon computes as well (dwd.model.trace) for its longest call. While one is
+under way that needs end(), none counts as plain.
 """
 
 import math
@@ -28,6 +29,7 @@ from dwd.model.trace import (
 )
 from dwd.wire.messages import TracingWanted
 from dwfs.calls import Call
+from dwfs.watch import REQUESTS
 
 SPANS_MAX: Final = 1024  # that wait to be told; more are dropped, and counted
 PLAIN_S: Final = 0.0005  # a request that takes so long is never plain (dwfs.metering)
@@ -59,7 +61,6 @@ class Tracer:
     """The port Sink of a mount. Off until a daemon wants to hear of traces."""
 
     def __init__(self) -> None:
-        self.plain_s = 0.0  # an operation that takes less needs no end(); 0 while one is under way that does
         self.is_on = False
         self.own_rate: float | None = None  # goes before what the daemon says
         self.slow_s = math.inf
@@ -85,7 +86,7 @@ class Tracer:
 
     def begin(self, *, is_drawn: bool = False) -> None:
         """An operation begins, and has its chance unless undrawn() chose it; what its task calls belongs to it."""
-        self.plain_s = 0.0
+        REQUESTS.plain_s = 0.0
         if self._rate and (is_drawn or random.random() < self._rate):  # noqa: S311 - no secret
             ids = random.randbytes(TRACE_BYTES + SPAN_BYTES)  # noqa: S311 - no secret
             self._keep(Kept(Active(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
@@ -94,7 +95,7 @@ class Tracer:
         """Of the operation in hand, and of the tasks that it starts from now on; None: nothing is traced."""
         if not self.is_on:
             return None
-        self.plain_s = 0.0
+        REQUESTS.plain_s = 0.0
         return KEPT.get() or self._keep(Kept(None))
 
     def end(self, name: str, took: float, failure: str) -> None:
@@ -107,7 +108,7 @@ class Tracer:
         if kept is self._youngest:
             self._youngest, self._kept_at = None, self._kept_before_at
         # Another operation may end yet that has kept something, and is quick enough to pass for plain.
-        self.plain_s = 0.0 if time.perf_counter() < self._kept_at + PLAIN_S else self._plain_s_max
+        REQUESTS.plain_s = 0.0 if time.perf_counter() < self._kept_at + PLAIN_S else self._plain_s_max
 
     def _keep(self, kept: Kept) -> Kept:
         KEPT.set(kept)

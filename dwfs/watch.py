@@ -15,7 +15,20 @@ from dwfs.cache.spinning import SpinPolicy
 
 SPIN_S: Final = 60e-6  # busy: longer than a program takes between two calls, or the daemon for what needs no disk
 SLEEP_MS: Final = 2  # asleep; what only trio knows of (timers, threads) waits so long at most
-REQUESTS: Final = SpinPolicy()  # of the wait for the kernel, of which a process has one; it knows when the last came
+
+
+@attrs.define
+class Requests(SpinPolicy):
+    """Of the wait for the kernel, of which a process has one: it knows when the last request came.
+
+    What is asked about every request lies here, too: the wait has just had this in hand, and any other object would
+    have to be fetched from memory (ADR 19).
+    """
+
+    plain_s: float = 0.0  # one that takes less needs nothing at its end; set by dwfs.tracing
+
+
+REQUESTS: Final = Requests()
 
 
 @attrs.frozen

@@ -7,7 +7,7 @@ from dwd.wire.metric import OTHER, Label, counter, gauge, histogram
 MOUNTS_MAX: Final = 64  # that have series of their own; what is beyond is in OTHER
 OPERATIONS: Final = (
     *("create", "flush", "fsync", "fsyncdir", "getattr", "getxattr", "link", "listxattr", "lookup", "mkdir"),
-    *("mknod", "open", "opendir", "read", "readdir", "readlink", "release", "releasedir", "removexattr"),
+    *("mknod", "open", "opendir", "read", "readdir", "readlink", "releasedir", "removexattr"),
     *("rename", "rmdir", "setattr", "setxattr", "statfs", "symlink", "unlink", "write"),
 )
 _OPERATION: Final = Label("operation", OPERATIONS)

@@ -3,9 +3,11 @@
 import pytest
 
 from dwfs import errno_map
+from dwfs.watch import REQUESTS
 
 
 @pytest.fixture(autouse=True)
 def own_askers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A handler that a test makes must not stand for the real one of its name afterwards."""
+    """A handler that a test makes must not stand for the real one of its name afterwards, nor its pace."""
     monkeypatch.setattr(errno_map, "_ASKERS", dict(errno_map._ASKERS))
+    monkeypatch.setattr(REQUESTS, "plain_s", 0.0)
