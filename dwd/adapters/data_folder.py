@@ -165,7 +165,7 @@ class DataFolder:
         """
         new = self.path / _RESTORED
         with _store_errors(self.path):
-            for folder in (new / _WAL, new / _STORE, new):
+            for folder in (*sorted(new.iterdir()), new):
                 sync_directory(folder)
             shutil.rmtree(self.path / _DAMAGED, ignore_errors=True)
             new.rename(self.path / _RENEWED)
@@ -181,7 +181,7 @@ class DataFolder:
             aside.mkdir(mode=0o700, exist_ok=True)
             for name in (_STORE, _WAL):
                 if not (new / name).exists():
-                    continue  # it is in its place already
+                    continue  # it is in its place already, or ours stays
                 if (self.path / name).exists():
                     shutil.rmtree(aside / name, ignore_errors=True)
                     (self.path / name).rename(aside / name)

@@ -27,6 +27,7 @@ from dwd.adapters.reach_file import ReachFile
 from dwd.adapters.snapshot_files import SnapshotFiles
 from dwd.adapters.sqlite_snapshot import copy_state
 from dwd.adapters.sqlite_store import SqliteStore
+from dwd.adapters.state_rebuilding import rebuild_state
 from dwd.adapters.wal_file import FileWal, check_end, has_wal, open_wal, records_after
 from dwd.adapters.wal_mirrored import MirroredWal
 from dwd.adapters.wal_salvage import begin_anew, is_enough, sound_records
@@ -147,6 +148,8 @@ def _replace(
     """Put something sound in the place of what is damaged. Raises `damage`: there is nothing."""
     left = found.held is not None and not found.stale and not mirrors
     if left and _salvage(folder, found.identity, damage):
+        return
+    if left and isinstance(damage, CorruptStore) and rebuild_state(folder, found.identity.volume, damage):
         return
     try:
         _restore(folder, found.identity, mirrors, lost, damage)

@@ -112,12 +112,16 @@ class SnapshotFiles:
 
     def newest(self) -> Manifest | None:
         """The newest whose every byte is as it was written; damaged ones are deleted. Blocks."""
+        return next((manifest for manifest, _ in self.whole()), None)
+
+    def whole(self) -> Iterator[tuple[Manifest, Path]]:
+        """All such, the newest first, and where their contents lie. Blocks."""
         with _store_errors(self._directory):
             for kept in self._kept():
                 if _id_of(kept.content) == kept.manifest.id:
-                    return kept.manifest
-                self._delete(kept)
-        return None
+                    yield kept.manifest, kept.content
+                else:
+                    self._delete(kept)
 
     def find(self, snapshot: bytes) -> str | None:
         """Where the content lies that has this id, or None. Blocks."""

@@ -4,7 +4,7 @@ Every record has the whole hard state, so the front of the WAL can go without lo
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -158,3 +158,11 @@ class Recovery:
             del self.entries[at:]
             self.entries.append(entry)
         self._empty = False
+
+
+def goes_on_from(records: Iterable[tuple[int, bytes]], index: LogIndex, term: Term) -> bool:
+    """Whether a log has all that follows the state after this entry; 0, 0: the empty state. Raises CorruptWal."""
+    recovery = Recovery(drop_to=index)
+    for sequence, payload in records:
+        recovery.add(sequence, payload)
+    return (recovery.base_index, recovery.base_term) == (index, term)

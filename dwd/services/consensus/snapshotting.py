@@ -2,6 +2,9 @@
 
 Only the manifest travels in a Raft message. A follower fetches the content first, verifies it and makes it durable, and
 only then lets the core know of the message. In a group of one nothing of this happens.
+
+The log in the file reaches back to the snapshot before the newest: a start that finds the state store damaged goes on
+from either. The log in memory has only a margin before the newest.
 """
 
 import logging
@@ -65,6 +68,7 @@ class Snapshotting:
         self._steps = steps
         self._bytes = 0  # of commands applied since the last one
         self._taken_at = 0.0
+        self._kept = (LogIndex(0), LogIndex(0))  # the entries that the older and the newest reach to; 0: not known
         self._take = trio.Event()  # replaced when it was heeded
         self._fetch = trio.Event()
         self._wanted: InstallSnapshot | None = None  # whose content is being fetched
@@ -114,7 +118,7 @@ class Snapshotting:
             return durable
         if not self._is_fetching or node.log.applied - node.log.base_index > _PATIENCE * self._policy.entries:
             node.compact(LogIndex(max(0, min(durable, self.newest - self._policy.trailing))))
-        return LogIndex(min(durable, node.log.base_index))
+        return LogIndex(min(durable, node.log.base_index, self._kept[0]))
 
     # Giving away
 
@@ -142,8 +146,11 @@ class Snapshotting:
     async def _offer_newest(self, shelf: SnapshotShelf) -> None:
         """One of before this start, if it is whole."""
         manifest = await trio.to_thread.run_sync(shelf.newest)
+        if manifest is None:
+            return
         log = self._node.log
-        if manifest is not None and max(log.base_index, self.newest + 1) <= manifest.index <= log.applied:
+        self._kept = (LogIndex(0), manifest.index)
+        if max(log.base_index, self.newest + 1) <= manifest.index <= log.applied:
             self._node.offer_snapshot(manifest)
 
     async def _take_loop(self, shelf: SnapshotShelf) -> None:
@@ -185,6 +192,7 @@ class Snapshotting:
             await trio.to_thread.run_sync(shelf.keep, manifest, draft)
         self._taken_at = trio.current_time()
         if self.newest < manifest.index and self._to_install is None:
+            self._kept = (self._kept[1], manifest.index)
             self._node.offer_snapshot(manifest)
             await self._shell.durability.release()
 
@@ -252,6 +260,7 @@ class Snapshotting:
         if not self._node.is_witness:
             await self._replace_state(shelf, manifest)
         self._bytes = 0
+        self._kept = (manifest.index, manifest.index)  # the log goes on from no older one
         self._steps.installed(ready)
         self._node.offer_snapshot(manifest)
         await self._shell.durability.release()

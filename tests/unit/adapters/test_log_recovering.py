@@ -94,9 +94,10 @@ def test_a_log_that_was_cut(tmp_path: Path, cut: int, left: int) -> None:
         assert recovery.base_index + len(recovery.entries) == left
 
 
-def test_a_state_store_that_is_damaged_is_begun_anew(tmp_path: Path) -> None:
-    """The log does not reach back to its beginning; the leader's snapshot does."""
+def test_a_state_store_that_is_damaged_too_is_begun_anew(tmp_path: Path) -> None:
+    """The leader's snapshot brings all."""
     folder = replica(tmp_path)
+    damage(folder, 30)
     folder.store.write_bytes(b"x" * 8192)
     recovery = open_replica(folder)
     assert (recovery.base_index, recovery.hard_state.recovering, applied(folder)) == (0, FLOOR, 0)

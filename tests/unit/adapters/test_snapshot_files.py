@@ -61,6 +61,13 @@ def follower(tmp_path: Path) -> Source:
     return Source(tmp_path / "b")
 
 
+def rot(path: Path) -> None:
+    """Change a bit near the end of a file."""
+    raw = bytearray(path.read_bytes())
+    raw[-10] ^= 1
+    path.write_bytes(raw)
+
+
 def _fetch(source: Source, follower: Source, manifest: Manifest) -> None:
     offset = follower.shelf.received(manifest.id)
     while data := source.shelf.read(manifest.id, offset):
@@ -132,9 +139,7 @@ def test_a_damaged_one_gives_way_to_the_one_before(source: Source) -> None:
     first, second = source.take(1), source.take(2)
     path = source.shelf.find(second.id)
     assert path is not None
-    raw = bytearray(Path(path).read_bytes())
-    raw[-10] ^= 1
-    Path(path).write_bytes(raw)
+    rot(Path(path))
     assert source.shelf.newest() == first
     assert source.shelf.find(second.id) is None
 

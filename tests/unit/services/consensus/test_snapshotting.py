@@ -5,13 +5,19 @@ import time
 from pathlib import Path
 from typing import cast
 
+import pytest
 import trio
 
+from dwd.adapters.snapshot_files import SnapshotFiles
+from dwd.adapters.wal_file import records_after
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.snapshot_policy import SnapshotPolicy
+from dwd.model.units import KIB
 from dwd.ports import ReplicaCalls, SnapshotDraft, SnapshotShelf
 from dwd.raft.configuration import Configuration
+from dwd.raft.record import goes_on_from
 from dwd.raft.types import InstallSnapshot, Manifest
-from tests.unit.services.ensemble import FIRST, Ensemble
+from tests.unit.services.ensemble import FIRST, VOLUME, Ensemble, Machine
 
 
 class WatchedShelf:
@@ -85,3 +91,37 @@ async def test_a_shelf_has_one_thread_at_a_time(tmp_path: Path, nursery: trio.Nu
         assert not watched.shared
         assert {"draft", "received", "receive", "complete"} <= set(watched.called)
     machine.scope.cancel()
+
+
+async def _write_until_taken(ensemble: Ensemble, machine: Machine) -> LogIndex:
+    """Command by command, so that each has a record. Returns the entry that the new snapshot reaches to."""
+    before = machine.running.snapshots.newest
+    while machine.running.snapshots.newest == before:
+        await ensemble.write(1)
+        await ensemble.until(lambda: (leader := ensemble.leader()) and leader.lag(machine.id) == 0)
+    return machine.running.snapshots.newest
+
+
+async def test_the_log_on_disk_reaches_back_to_the_older_snapshot(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """And no further, also across a start; the log in memory has only a margin before the newest."""
+    monkeypatch.setattr("dwd.adapters.wal_file.WAL_FILE_BYTES", 32 * KIB)
+    monkeypatch.setattr("dwd.adapters.wal_file._ZEROS", bytes(32 * KIB))
+    monkeypatch.setattr("dwd.raft.record._MARK_EVERY", 1)
+    ensemble.policy = SnapshotPolicy(entries=30, trailing=2)
+    await ensemble.make(3)
+    machine = ensemble.machines[3]
+    taken = [await _write_until_taken(ensemble, machine) for _ in range(3)]
+    assert machine.running.statistics().begins >= taken[-1] - 2
+    for _ in range(2):
+        await ensemble.write(1)
+        await ensemble.equal()
+        await machine.running.flush()
+        await ensemble.kill(3)
+        shelf = SnapshotFiles(machine.folder / "snapshots", machine.store_path, VOLUME)
+        _, older = (manifest for manifest, _ in shelf.whole())
+        records = list(records_after(machine.folder / "wal", VOLUME, 0))
+        assert goes_on_from(records, older.index, older.term)
+        assert not goes_on_from(records, taken[0], older.term)
+        await ensemble.start(3)
