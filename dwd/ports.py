@@ -315,6 +315,9 @@ class SnapshotShelf(Protocol):
     def find(self, snapshot: bytes) -> str | None:
         """Where the content lies that has this id, or None."""
 
+    def find_whole(self, snapshot: bytes) -> str | None:
+        """As find(), if its every byte is as it was written; a damaged one is deleted. Reads all of it."""
+
     def read(self, snapshot: bytes, offset: int) -> bytes:
         """Some of its content from an offset on; none at the end. Raises NothingToDo: it is gone."""
 
@@ -328,7 +331,7 @@ class SnapshotShelf(Protocol):
         """All was received: verify it, and make it a snapshot like our own.
 
         Raises:
-            CorruptStore: it is not what its id says; what was received is deleted.
+            CorruptStore: it is not what its id says, or a row of it has rotted; what was received is deleted.
             StoreFailed: the disk failed.
         """
 

@@ -208,7 +208,7 @@ def recover(
     A snapshot whose installation was cut short takes the place of the state now.
 
     Raises:
-        CorruptWal: a record cannot be read, or that snapshot has gone.
+        CorruptWal: a record cannot be read, or that snapshot is damaged or has gone.
         CorruptStore: the snapshot is no state of this volume.
         StoreFailed: the disk failed.
     """
@@ -217,9 +217,9 @@ def recover(
         recovery.add(sequence, payload)
     manifest = recovery.snapshot
     if manifest is not None and manifest.index > store.applied_index:
-        path = shelf.find(manifest.id)
+        path = shelf.find_whole(manifest.id)
         if path is None:
-            raise CorruptWal(f"the log goes on from a snapshot of entry {manifest.index}, which is not here any more")
+            raise CorruptWal(f"the log goes on from a snapshot of entry {manifest.index}, which is damaged or gone")
         store.write_replacement(path)
         store.end_replacement()
     return recovery

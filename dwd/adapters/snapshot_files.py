@@ -5,10 +5,14 @@ gets its name last: a content without one is nothing. The manifest's id names th
 So whoever fetches one needs no trust in whoever gives it. What was fetched in part lies under its id (HEX.part), and is
 gone on with after a crash.
 
+A row that had rotted in the store is in the copy, under an id that fits. Seals are checked by whoever is to take a
+content for its state: it has nothing else to do, whereas each replica makes copies while it commits.
+
 The two newest are kept, and those that somebody has read from lately: a follower may be in the midst of fetching one.
 """
 
 import errno
+import logging
 import os
 import struct
 import threading
@@ -24,7 +28,7 @@ from blake3 import blake3
 
 from dwd.adapters.copy_pace import SYNC_BYTES, CopyPace
 from dwd.adapters.durable_files import make_directories, read_small, replace_file, sync_directory, sync_file
-from dwd.adapters.sqlite_snapshot import copy_state
+from dwd.adapters.sqlite_snapshot import copy_state, has_sound_rows
 from dwd.codec.sealed_value import seal_value, unseal_value
 from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, StoreFailed
 from dwd.model.ids import VolumeId
@@ -41,6 +45,8 @@ _CONTENT: Final = ".db"
 _MANIFEST: Final = ".manifest"
 _PART: Final = ".part"
 _DRAFT: Final = "draft.db"
+
+_log = logging.getLogger(__name__)
 
 
 class SealedManifest(msgspec.Struct, frozen=True, array_like=True):
@@ -118,10 +124,14 @@ class SnapshotFiles:
         """All such, the newest first, and where their contents lie. Blocks."""
         with _store_errors(self._directory):
             for kept in self._kept():
-                if _id_of(kept.content) == kept.manifest.id:
+                if self._verify(kept):
                     yield kept.manifest, kept.content
-                else:
-                    self._delete(kept)
+
+    def find_whole(self, snapshot: bytes) -> str | None:
+        """As find(), if its every byte is as it was written; a damaged one is deleted. Blocks."""
+        with _store_errors(self._directory):
+            named = (kept for kept in self._kept() if kept.manifest.id == snapshot)
+            return next((str(kept.content) for kept in named if self._verify(kept)), None)
 
     def find(self, snapshot: bytes) -> str | None:
         """Where the content lies that has this id, or None. Blocks."""
@@ -167,12 +177,12 @@ class SnapshotFiles:
         """All was received: verify it, and make it a snapshot like our own. Blocks.
 
         Raises:
-            CorruptStore: it is not what its id says; what was received is deleted.
+            CorruptStore: it is not what its id says, or a row of it has rotted; what was received is deleted.
             StoreFailed: the disk failed.
         """
         part = self._part(manifest.id)
         with _store_errors(self._directory):
-            if _id_of(part) != manifest.id:
+            if _id_of(part) != manifest.id or not has_sound_rows(part):
                 part.unlink()
                 raise CorruptStore(
                     f"the snapshot of entry {manifest.index} that was received is damaged; it is fetched anew"
@@ -199,6 +209,19 @@ class SnapshotFiles:
         for path in self._directory.glob(f"*{_CONTENT}"):
             if path.stem not in named and path.name != _DRAFT:
                 path.unlink()  # a crash came between its name and its manifest's
+
+    def _verify(self, kept: _Kept) -> bool:
+        """Whether it is whole; if not, it is deleted."""
+        try:
+            is_whole = _id_of(kept.content) == kept.manifest.id
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            is_whole = False
+        if not is_whole:
+            _log.warning("%s is damaged, and is deleted; see to the disk", kept.content)
+            self._delete(kept)
+        return is_whole
 
     def _delete(self, kept: _Kept) -> None:
         kept.content.with_suffix(_MANIFEST).unlink(missing_ok=True)

@@ -5,6 +5,7 @@ It must be opened in the process that owns the store. A long life lets SQLite's 
 
 import os
 import sqlite3
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -18,6 +19,8 @@ from dwd.model.errors import CorruptStore
 from dwd.model.ids import LogIndex
 
 _PAGE_ROWS: Final = 512
+_CHECK_STEPS: Final = 20_000  # of SQLite's machine between two rests of a check: some thousand rows, some milliseconds
+_REST_S: Final = 0.002
 _GET: Final = "SELECT v FROM kv WHERE k = ?"
 _PAGE: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k LIMIT ?"
 _LAST: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k DESC LIMIT 1"
@@ -74,11 +77,27 @@ def copy_state(path: Path, target: Path, pace: CopyPace | None = None) -> LogInd
         with closing(connect_snapshot(path, SNAPSHOT_CACHE)) as connection:
             connection.set_progress_handler(pace, STEPS)
             connection.execute("VACUUM INTO CAST(? AS TEXT)", (os.fsencode(target),))  # a name is bytes
-        # Nothing may appear beside the copy: it is not opened as a store is.
-        with closing(sqlite3.connect(f"file:{quote(os.fsencode(target))}?mode=ro&immutable=1", uri=True)) as copy:
+        with closing(_connect_copy(target)) as copy:
             return applied_index_of(target, copy)
     except SQL_ERRORS as error:
         raise CorruptStore(f"{path}: could not be copied to {target}: {error}") from error
+
+
+def has_sound_rows(copy: Path) -> bool:
+    """Whether every row of a copy can be read and matches its seal. Blocks, and rests now and then."""
+    try:
+        with closing(_connect_copy(copy)) as connection:
+            connection.set_progress_handler(lambda: time.sleep(_REST_S), _CHECK_STEPS)
+            for key, sealed in connection.execute("SELECT k, v FROM kv"):
+                unseal(copy, key, sealed)
+    except (*SQL_ERRORS, CorruptStore):
+        return False
+    return True
+
+
+def _connect_copy(path: Path) -> sqlite3.Connection:
+    """Nothing may appear beside a copy: it is not opened as a store is."""
+    return sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1", uri=True)
 
 
 @contextmanager

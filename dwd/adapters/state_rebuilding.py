@@ -13,6 +13,7 @@ from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.durable_files import sync_file
 from dwd.adapters.reach_file import ReachFile
 from dwd.adapters.snapshot_files import SnapshotFiles
+from dwd.adapters.sqlite_snapshot import has_sound_rows
 from dwd.adapters.sqlite_store import SqliteStore
 from dwd.adapters.wal_file import records_after
 from dwd.model.errors import CorruptStore, CorruptWal, StoreFailed
@@ -46,9 +47,10 @@ def rebuild_state(folder: DataFolder, volume: VolumeId, damage: CorruptStore) ->
 
 
 def _states(folder: DataFolder, volume: VolumeId) -> Iterator[tuple[LogIndex, Term, Path | None]]:
-    """The last entry of each that is here, and its content; the newest first, the empty one last."""
+    """The last entry of each that is here and sound, and its content; the newest first, the empty one last."""
     for manifest, content in SnapshotFiles(folder.snapshots, folder.store, volume).whole():
-        yield manifest.index, manifest.term, content
+        if has_sound_rows(content):
+            yield manifest.index, manifest.term, content
     yield LogIndex(0), Term(0), None
 
 

@@ -228,9 +228,9 @@ class Snapshotting:
 
     async def _fetch_content(self, shelf: SnapshotShelf, message: InstallSnapshot) -> None:
         snapshot = message.manifest.id
-        if await trio.to_thread.run_sync(shelf.find, snapshot) is not None:
-            return
         async with self._shelving:
+            if await trio.to_thread.run_sync(shelf.find_whole, snapshot) is not None:
+                return
             offset = await trio.to_thread.run_sync(shelf.received, snapshot)
         while chunk := await self._calls.snapshot_chunk(message.sender, snapshot, offset):
             async with self._shelving:

@@ -1,5 +1,7 @@
 """The snapshots of a node, on a real disk."""
 
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -66,6 +68,12 @@ def rot(path: Path) -> None:
     raw = bytearray(path.read_bytes())
     raw[-10] ^= 1
     path.write_bytes(raw)
+
+
+def spoil_row(store: Path, key: bytes) -> None:
+    """Put a row that does not match its seal into a store that this process has open."""
+    with closing(sqlite3.connect(f"file:{store}?vfs=unix-excl", uri=True)) as connection, connection:
+        connection.execute("REPLACE INTO kv VALUES (?, ?)", (key, b"what no seal fits"))
 
 
 def _fetch(source: Source, follower: Source, manifest: Manifest) -> None:
@@ -142,6 +150,16 @@ def test_a_damaged_one_gives_way_to_the_one_before(source: Source) -> None:
     rot(Path(path))
     assert source.shelf.newest() == first
     assert source.shelf.find(second.id) is None
+
+
+def test_a_row_that_had_rotted_in_the_giver_s_store_is_not_taken(source: Source, follower: Source) -> None:
+    """Though every byte is as the id says."""
+    source.draft(6)
+    spoil_row(source.folder.parent / "db", b"key 5")
+    manifest = source.take(7, rows=0)
+    with pytest.raises(CorruptStore, match="damaged"):
+        _fetch(source, follower, manifest)
+    assert not list(follower.folder.iterdir())
 
 
 def test_a_content_without_its_manifest_is_nothing(source: Source) -> None:

@@ -12,17 +12,22 @@ from dwd.model.ids import LogIndex, Term
 from dwd.raft.types import Manifest
 from tests.unit.adapters.replica_folder import RECORDS, THREE, VOLUME, VOTE, killed_after_renames, open_replica
 from tests.unit.adapters.test_log_recovering import FLOOR, applied, replica
-from tests.unit.adapters.test_snapshot_files import Source, rot
+from tests.unit.adapters.test_snapshot_files import Source, rot, spoil_row
 
 
-def damaged_replica(path: Path, begins: int, snapshots: dict[int, int]) -> DataFolder:
-    """Its log begins with this entry and is of term 2; `snapshots` has the term of each by its index."""
+def damaged_replica(path: Path, begins: int, snapshots: dict[int, int], rotten: int = 0) -> DataFolder:
+    """Its log begins with this entry and is of term 2; `snapshots` has the term of each by its index.
+
+    The one with the index `rotten` was taken of a store in which a row had rotted.
+    """
     folder = replica(path)
     records = list(records_after(folder.wal, VOLUME, begins - 1))
     shutil.rmtree(folder.wal)
     begin_anew(folder.wal, VOLUME, records)
     source = Source(path / "source", VOLUME)
     for index, term in snapshots.items():
+        if index == rotten:
+            spoil_row(path / "source" / "db", b"rotten")
         draft = source.draft(index)
         source.shelf.keep(Manifest(LogIndex(index), Term(term), THREE, draft.id), draft)
     source.close()
@@ -53,6 +58,11 @@ def test_from_the_older_one_when_the_newest_is_damaged(tmp_path: Path) -> None:
     shutil.rmtree(folder.store.parent)
     rot(max(folder.snapshots.glob("*.db")))
     assert goes_on_from(folder) == 10
+
+
+def test_from_the_older_one_when_the_newest_has_the_store_s_rot(tmp_path: Path) -> None:
+    """Else the store that was moved away for it would come back with it."""
+    assert goes_on_from(damaged_replica(tmp_path, 8, {10: 2, 15: 2}, rotten=15)) == 10
 
 
 @pytest.mark.parametrize(("index", "term"), [(30, 3), (RECORDS + 1, 2)])

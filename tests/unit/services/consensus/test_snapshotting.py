@@ -1,15 +1,18 @@
 """Snapshots are taken and fetched by two tasks: what they share."""
 
+import shutil
 import threading
 import time
 from pathlib import Path
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from dwd.adapters.snapshot_files import SnapshotFiles
 from dwd.adapters.wal_file import records_after
+from dwd.model.errors import CorruptWal, StoreFailed
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.model.units import KIB
@@ -17,6 +20,7 @@ from dwd.ports import ReplicaCalls, SnapshotDraft, SnapshotShelf
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import goes_on_from
 from dwd.raft.types import InstallSnapshot, Manifest
+from tests.unit.adapters.test_snapshot_files import rot
 from tests.unit.services.ensemble import FIRST, VOLUME, Ensemble, Machine
 
 
@@ -50,7 +54,8 @@ class WatchedShelf:
     def discard(self, draft: SnapshotDraft) -> None:
         self._use("discard")
 
-    def find(self, snapshot: bytes) -> str | None:
+    def find_whole(self, snapshot: bytes) -> str | None:
+        self._use("find_whole")
         return None
 
     def received(self, snapshot: bytes) -> int:
@@ -125,3 +130,43 @@ async def test_the_log_on_disk_reaches_back_to_the_older_snapshot(
         assert goes_on_from(records, older.index, older.term)
         assert not goes_on_from(records, taken[0], older.term)
         await ensemble.start(3)
+
+
+async def _leave_behind(ensemble: Ensemble) -> Path:
+    """Node 3 is away, and needs the one snapshot that the leader has: where its content lies."""
+    ensemble.policy = SnapshotPolicy(entries=150, trailing=2)
+    await ensemble.make(3)
+    await ensemble.kill(3)
+    await ensemble.write(200)
+    await ensemble.until(lambda: all(ensemble.machines[number].running.snapshots.newest for number in (1, 2)))
+    leader = ensemble.leader()
+    assert leader is not None
+    (content,) = (ensemble.machines[leader.node_id].folder / "snapshots").glob("*.db")
+    return content
+
+
+async def test_a_start_installs_no_snapshot_that_has_rotted(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The process ended while it was installed, and it has lain here since."""
+    await _leave_behind(ensemble)
+    with monkeypatch.context() as patch:
+        patch.setattr("dwd.adapters.sqlite_store.SqliteStore.write_replacement", Mock(side_effect=StoreFailed("ends")))
+        machine = await ensemble.start(3)
+        await ensemble.until(lambda: machine.failure is not None)
+    rot(max((machine.folder / "snapshots").glob("*.db")))
+    await ensemble.start(3)
+    assert isinstance(machine.failure, CorruptWal)
+
+
+async def test_one_that_was_fetched_before_and_has_rotted_is_fetched_anew(ensemble: Ensemble) -> None:
+    """The process ended before it was installed."""
+    content = await _leave_behind(ensemble)
+    kept = shutil.copytree(content.parent, ensemble.machines[3].folder / "snapshots")
+    ensemble.isolate(3)
+    machine = await ensemble.start(3)
+    await ensemble.until(lambda: machine.running.snapshots._kept[1])  # the start has found it whole
+    rot(kept / content.name)
+    ensemble.cut.clear()
+    await ensemble.equal()
+    assert (kept / content.name).read_bytes() == content.read_bytes()
