@@ -318,6 +318,9 @@ class SnapshotShelf(Protocol):
     def find_whole(self, snapshot: bytes) -> str | None:
         """As find(), if its every byte is as it was written; a damaged one is deleted. Reads all of it."""
 
+    def has_sound_rows(self, content: str) -> bool:
+        """Whether no row of a content had rotted before it was copied. Reads all of it."""
+
     def read(self, snapshot: bytes, offset: int) -> bytes:
         """Some of its content from an offset on; none at the end. Raises NothingToDo: it is gone."""
 

@@ -78,7 +78,7 @@ class _Kept:
 
 
 class SnapshotFiles:
-    """The snapshots of one node. Not for use by several threads at once, but for read(), find() and stop()."""
+    """The snapshots of one node. Not for use by several threads at once, but for stop() and what only reads."""
 
     def __init__(self, directory: Path, store: Path, volume: VolumeId) -> None:
         """`store` is the file that drafts are copied from. The directory is made when there is something to put in."""
@@ -137,6 +137,10 @@ class SnapshotFiles:
         """Where the content lies that has this id, or None. Blocks."""
         with _store_errors(self._directory):
             return next((str(kept.content) for kept in self._kept() if kept.manifest.id == snapshot), None)
+
+    def has_sound_rows(self, content: str) -> bool:
+        """Whether no row of a content had rotted before it was copied. Blocks."""
+        return has_sound_rows(Path(content))
 
     def read(self, snapshot: bytes, offset: int) -> bytes:
         """Up to SNAPSHOT_PIECE_BYTES_MAX of a content from an offset on; none at its end. Blocks.

@@ -242,6 +242,13 @@ class RaftNode:
         if self._member.leadership is not None:
             self._member.leadership.offered()
 
+    def withdraw_snapshot(self, manifest: Manifest) -> None:
+        """The content of one that was offered is lost: whoever waits for it wants another."""
+        if self._log.offered == manifest:
+            self._log.offered = None
+            for node in self.progress:
+                self.report_snapshot(node, ok=False)
+
     def report_snapshot(self, node: NodeId, *, ok: bool) -> None:
         """A follower has the content that a manifest promised it, or failed to get it."""
         if self._member.leadership is not None:

@@ -5,6 +5,9 @@ only then lets the core know of the message. In a group of one nothing of this h
 
 The log in the file reaches back to the snapshot before the newest: a start that finds the state store damaged goes on
 from either. The log in memory has only a margin before the newest.
+
+A follower that finds a content damaged begins again; nothing else tells the giver. So one that is begun more often than
+there are followers, or cannot be read, is checked; if it is damaged, a new one takes its place.
 """
 
 import logging
@@ -69,6 +72,8 @@ class Snapshotting:
         self._bytes = 0  # of commands applied since the last one
         self._taken_at = 0.0
         self._kept = (LogIndex(0), LogIndex(0))  # the entries that the older and the newest reach to; 0: not known
+        self._begun = 0  # fetches of the offered one
+        self._doubted: Manifest | None = None  # is offered, and is to be checked
         self._take = trio.Event()  # replaced when it was heeded
         self._fetch = trio.Event()
         self._wanted: InstallSnapshot | None = None  # whose content is being fetched
@@ -126,7 +131,41 @@ class Snapshotting:
         """Some of a snapshot's content, for a follower; none at its end. Raises NothingToDo: it has gone."""
         if self._shelf is None:
             raise NothingToDo("this node has no snapshots")
-        return await trio.to_thread.run_sync(self._shelf.read, snapshot, offset)
+        try:
+            data = await trio.to_thread.run_sync(self._shelf.read, snapshot, offset)
+        except (NothingToDo, StoreFailed):
+            self._doubt(snapshot)
+            raise
+        if offset == 0:
+            self._begun += 1
+            if self._begun > len(self._node.progress):
+                self._doubt(snapshot)
+        return data
+
+    def _doubt(self, snapshot: bytes) -> None:
+        offered = self._node.log.offered
+        if offered is not None and offered.id == snapshot:
+            self._doubted, self._begun = offered, 0
+            self._take.set()
+
+    def _offer(self, manifest: Manifest) -> None:
+        self._begun = 0
+        self._node.offer_snapshot(manifest)
+
+    async def _check_doubted(self, shelf: SnapshotShelf) -> None:
+        doubted, self._doubted = self._doubted, None
+        if doubted is None:
+            return
+        async with self._shelving:
+            content = await trio.to_thread.run_sync(shelf.find_whole, doubted.id)
+        if content is None:
+            self._kept = (self._kept[0], self._kept[0])  # the next one has the older one before it
+            self._node.withdraw_snapshot(doubted)
+        elif not await trio.to_thread.run_sync(shelf.has_sound_rows, content, abandon_on_cancel=True):
+            raise CorruptStore(
+                "a row of this node's state store has rotted, and others refuse its snapshots; "
+                "stop it, move the folder `store` out of its data folder, and start it"
+            )
 
     # The tasks
 
@@ -151,18 +190,18 @@ class Snapshotting:
         log = self._node.log
         self._kept = (LogIndex(0), manifest.index)
         if max(log.base_index, self.newest + 1) <= manifest.index <= log.applied:
-            self._node.offer_snapshot(manifest)
+            self._offer(manifest)
 
     async def _take_loop(self, shelf: SnapshotShelf) -> None:
         while True:
             with trio.move_on_after(_LOOK_S):
                 await self._take.wait()
             self._take = trio.Event()
-            if not self._is_due(trio.current_time()):
-                continue
             try:
-                await self._take_one(shelf)
-                self.problems = []
+                await self._check_doubted(shelf)
+                if self._is_due(trio.current_time()):
+                    await self._take_one(shelf)
+                    self.problems = []
             except (StoreFailed, CorruptStore) as fault:
                 self.problems = [f"no snapshot of the metadata could be taken: {fault}"]
                 _log.error("%s", self.problems[0])
@@ -193,7 +232,7 @@ class Snapshotting:
         self._taken_at = trio.current_time()
         if self.newest < manifest.index and self._to_install is None:
             self._kept = (self._kept[1], manifest.index)
-            self._node.offer_snapshot(manifest)
+            self._offer(manifest)
             await self._shell.durability.release()
 
     # Fetching
@@ -262,7 +301,7 @@ class Snapshotting:
         self._bytes = 0
         self._kept = (manifest.index, manifest.index)  # the log goes on from no older one
         self._steps.installed(ready)
-        self._node.offer_snapshot(manifest)
+        self._offer(manifest)
         await self._shell.durability.release()
 
     async def _replace_state(self, shelf: SnapshotShelf, manifest: Manifest) -> None:

@@ -3,6 +3,7 @@
 import shutil
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import cast
 from unittest.mock import Mock
@@ -20,7 +21,7 @@ from dwd.ports import ReplicaCalls, SnapshotDraft, SnapshotShelf
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import goes_on_from
 from dwd.raft.types import InstallSnapshot, Manifest
-from tests.unit.adapters.test_snapshot_files import rot
+from tests.unit.adapters.test_snapshot_files import rot, spoil_row
 from tests.unit.services.ensemble import FIRST, VOLUME, Ensemble, Machine
 
 
@@ -170,3 +171,33 @@ async def test_one_that_was_fetched_before_and_has_rotted_is_fetched_anew(ensemb
     ensemble.cut.clear()
     await ensemble.equal()
     assert (kept / content.name).read_bytes() == content.read_bytes()
+
+
+@pytest.mark.parametrize("damage", [rot, Path.unlink])
+async def test_one_that_is_damaged_while_it_is_offered_gives_way_to_a_new_one(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, damage: Callable[[Path], None]
+) -> None:
+    """Else the follower would fetch it for ever, or until the leader happens to take another."""
+    monkeypatch.setattr("dwd.raft.progress.SNAPSHOT_TICKS_MAX", 3)
+    monkeypatch.setattr("dwd.services.consensus.snapshotting._FETCH_RETRY_S", 0.0)
+    damage(await _leave_behind(ensemble))
+    await ensemble.start(3)
+    await ensemble.equal()
+
+
+async def test_a_leader_whose_snapshot_is_refused_for_a_row_says_so(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each new one would have that row, too; the follower has a sound state from the next leader."""
+    monkeypatch.setattr("dwd.raft.progress.SNAPSHOT_TICKS_MAX", 3)
+    monkeypatch.setattr("dwd.services.consensus.snapshotting._FETCH_RETRY_S", 0.0)
+    first = await ensemble.start(1)
+    spoil_row(first.store_path, b"\xff" * 9)
+    await ensemble.kill(1)
+    await _leave_behind(ensemble)
+    behind = await ensemble.start(3)
+    await ensemble.until(lambda: first.running.snapshots.problems)
+    assert "a row of this node's state store has rotted" in first.running.snapshots.problems[0]
+    assert behind.running.applied < 100
+    await ensemble.kill(1)
+    await ensemble.equal()
