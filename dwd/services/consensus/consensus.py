@@ -110,7 +110,7 @@ class Consensus(GroupView):
         self._reach.want(self._node.term, sole=self.standing.is_sole)
         self._reach.begin(self._wal.end)  # the log may be another than at the last start
         now = self._clock.now_ns()
-        self._node.tick(now - RESTING_NS)
+        self._node.tick(now - RESTING_NS if self.standing.is_sole else now)  # another may hold a lease
         while True:
             self._turn()
             if self.standing.leads or not self.standing.alone:
