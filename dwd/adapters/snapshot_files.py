@@ -14,11 +14,12 @@ The two newest are kept, and those that somebody has read from lately: a followe
 import errno
 import logging
 import os
+import shutil
 import struct
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -28,16 +29,18 @@ from blake3 import blake3
 
 from dwd.adapters.copy_pace import SYNC_BYTES, CopyPace
 from dwd.adapters.durable_files import make_directories, read_small, replace_file, sync_directory, sync_file
-from dwd.adapters.sqlite_snapshot import copy_state, has_sound_rows
+from dwd.adapters.sqlite_snapshot import copy_bytes, copy_state, has_sound_rows
 from dwd.codec.sealed_value import seal_value, unseal_value
 from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, StoreFailed
 from dwd.model.ids import VolumeId
-from dwd.model.limits import SNAPSHOT_PIECE_BYTES_MAX
+from dwd.model.limits import SNAPSHOT_PIECE_BYTES_MAX, WAL_FILE_BYTES
+from dwd.model.units import MIB
 from dwd.ports import SnapshotDraft
 from dwd.raft.types import Manifest
 
 _KEPT: Final = 2
 _IN_USE_S: Final = 60.0  # keep: somebody has read from it so lately
+_SPARED_BYTES: Final = 4 * WAL_FILE_BYTES  # refuse: a copy that would leave less to the log and the state store
 _MAGIC: Final = b"dwfs-snp"
 _VERSION: Final = 1
 _ID: Final = struct.Struct("<32sQ")  # BLAKE3, length
@@ -92,16 +95,30 @@ class SnapshotFiles:
         """Copy what the state store has flushed, at a rate that leaves the disk to others. Blocks.
 
         Raises:
-            StoreFailed: the disk failed, or is full.
+            StoreFailed: the disk failed, or has too little room; nothing is left of the copy.
             CorruptStore: the store cannot be read, or stop() was called.
         """
         path = self._directory / _DRAFT
-        with _store_errors(self._directory):
+        with _store_errors(self._directory), ExitStack() as failed:
             make_directories(self._directory)
             path.unlink(missing_ok=True)
+            self._check_room()
+            failed.callback(path.unlink, missing_ok=True)
             applied = copy_state(self._store, path, CopyPace(path, self._stopped.is_set))
             sync_file(path)
-            return SnapshotDraft(applied, _id_of(path), str(path))
+            draft = SnapshotDraft(applied, _id_of(path), str(path))
+            failed.pop_all()
+        return draft
+
+    def _check_room(self) -> None:
+        """A log without room ends its node, and all replicas make their copies at about the same time."""
+        free = shutil.disk_usage(self._directory).free
+        needed = copy_bytes(self._store) + _SPARED_BYTES
+        if free < needed:
+            raise StoreFailed(
+                f"{self._directory}: there is no room for a copy and the log beside it: {free // MIB} MiB are free, "
+                f"and {needed // MIB} needed; make room on the disk"
+            )
 
     def stop(self) -> None:
         """The process ends: no draft is wanted any more. Never blocks."""

@@ -24,6 +24,9 @@ _REST_S: Final = 0.002
 _GET: Final = "SELECT v FROM kv WHERE k = ?"
 _PAGE: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k LIMIT ?"
 _LAST: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k DESC LIMIT 1"
+_USED_BYTES: Final = """
+    SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size
+"""
 
 
 class SqliteSnapshot:
@@ -81,6 +84,15 @@ def copy_state(path: Path, target: Path, pace: CopyPace | None = None) -> LogInd
             return applied_index_of(target, copy)
     except SQL_ERRORS as error:
         raise CorruptStore(f"{path}: could not be copied to {target}: {error}") from error
+
+
+def copy_bytes(path: Path) -> int:
+    """How long a copy of a store would be, at most. Blocks. Raises CorruptStore."""
+    try:
+        with closing(connect_snapshot(path, SNAPSHOT_CACHE)) as connection:
+            return int(connection.execute(_USED_BYTES).fetchone()[0])
+    except SQL_ERRORS as error:
+        raise CorruptStore(f"{path}: {error}") from error
 
 
 def has_sound_rows(copy: Path) -> bool:

@@ -1,15 +1,18 @@
 """The snapshots of a node, on a real disk."""
 
+import errno
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from dwd.adapters.snapshot_files import SnapshotFiles, decode_manifest, encode_manifest
 from dwd.adapters.sqlite_store import SqliteStore
-from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, VolumeMismatch
+from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, Term, VolumeId
+from dwd.model.units import MIB
 from dwd.ports import SnapshotDraft
 from dwd.raft.configuration import Configuration
 from dwd.raft.types import Manifest
@@ -160,6 +163,25 @@ def test_a_row_that_had_rotted_in_the_giver_s_store_is_not_taken(source: Source,
     with pytest.raises(CorruptStore, match="damaged"):
         _fetch(source, follower, manifest)
     assert not list(follower.folder.iterdir())
+
+
+def test_no_copy_takes_the_room_of_the_log(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A log without room ends its node, and all replicas copy at about the same entry. Free pages are not copied."""
+    monkeypatch.setattr("shutil.disk_usage", lambda _: Mock(free=65 * MIB))
+    with pytest.raises(StoreFailed, match="make room"):
+        source.draft(1, rows=2000)
+    assert not list(source.folder.iterdir())
+    for row in range(2000):
+        source.store.delete(b"key %d" % row)
+    assert source.take(2).index == 2
+
+
+def test_a_copy_that_fails_leaves_nothing(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What it had written would keep the disk full."""
+    monkeypatch.setattr("dwd.adapters.snapshot_files.sync_file", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(StoreFailed, match="full"):
+        source.draft(1)
+    assert not list(source.folder.iterdir())
 
 
 def test_a_content_without_its_manifest_is_nothing(source: Source) -> None:
