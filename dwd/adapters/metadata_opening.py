@@ -168,7 +168,7 @@ def _check_current(found: Found) -> None:
 def _open_own(folder: DataFolder, identity: VolumeIdentity, *, is_lone: bool = False) -> _Own:
     if identity.made and not has_wal(folder.wal):
         raise CorruptWal(f"there is no log in {folder.wal}; restore it and the state store from one backup")
-    check_end(folder.wal, ReachFile(folder.reach).end)
+    check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
     with ExitStack() as opened:
         # The log first: it is only looked at until all of it is known to be sound, and opening the store changes files.
         wal, payloads = open_wal(folder.wal, identity.volume)
@@ -268,7 +268,7 @@ def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | 
     if not folder.in_cluster or not isinstance(damage, CorruptWal):
         return False
     try:
-        check_end(folder.wal, ReachFile(folder.reach).end)
+        check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
         records = sound_records(folder.wal, identity.volume)
         store = SqliteStore.open(folder.store, identity.volume)
         applied = store.applied_index

@@ -27,6 +27,7 @@ from dwd.codec.wal_frame import (
     encode_file_header,
     encode_record,
     framed_length,
+    overwritten_header,
     scan,
 )
 from dwd.model.checks import invariant
@@ -200,7 +201,7 @@ class FileWal:
             end = self._position + framed_length(len(payload))
         if end > self._filled:
             self._fill(end)
-        record = encode_record(payload, self._next_sequence, self._synced_sequence, self._number)
+        record = encode_record(payload, self._next_sequence, self._synced_sequence, self._number, self._position)
         _write_whole(self._descriptor, record, self._position)
         self._position = end
         self._next_sequence += 1
@@ -273,19 +274,34 @@ def records_after(directory: Path, volume: VolumeId, sequence: int) -> Iterator[
                     yield found, payload
 
 
-def check_end(directory: Path, end: WalEnd) -> None:
+def check_end(directory: Path, volume: VolumeId, end: WalEnd) -> None:
     """See that the log is not shorter than it was: what was acknowledged would be gone unseen. Blocks.
 
+    Only one of several members knows an `end`, and it syncs each record before it writes the next.
+
     Raises:
-        CorruptWal: a file was cut, or is missing.
+        CorruptWal: a file was cut, or is missing, or the last record was overwritten.
+        VolumeMismatch, FormatTooNew, WalFault: as open_wal().
     """
     last = max((path.name for path in directory.glob(f"*{_SUFFIX}")), default="")
     path = _path(directory, end.file)
-    if not end.file or last > path.name:  # a file that is followed by another is judged by what is in both
+    if not end.file:
         return
-    length = path.stat().st_size if last == path.name else 0
-    if length < end.length:
-        raise CorruptWal(f"{path}: byte {length}: the log ends here, and was {end.length} bytes long; it was cut")
+    if last <= path.name:  # a file that is followed by another is judged by what is in both
+        length = path.stat().st_size if last == path.name else 0
+        if length < end.length:
+            raise CorruptWal(f"{path}: byte {length}: the log ends here, and was {end.length} bytes long; it was cut")
+    with _opening(directory):
+        _check_last_record(directory / last, volume)
+
+
+def _check_last_record(path: Path, volume: VolumeId) -> None:
+    data = read_beginning(path, WAL_FILE_BYTES)
+    header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
+    content = scan(data, header.first_sequence, header.number)
+    at = overwritten_header(data, content, header.number) if content.tail is Tail.TORN else None
+    if at is not None:
+        raise CorruptWal(f"{path}: byte {at}: {_damage(content)}")
 
 
 def has_wal(directory: Path) -> bool:

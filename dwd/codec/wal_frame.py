@@ -4,6 +4,7 @@ Rules: a record belongs to exactly one file (its checksums are seeded with the f
 the order (its sequence number). A sync is followed by a new page, so zeros up to a page boundary are padding.
 A record says which records were durable before it was written: that, and what an interrupted write can leave
 behind, tell a torn tail (never acknowledged, may be cut) from damage (may have been acknowledged, never cut).
+It also says how many of its sectors are zeros by its payload: only one more than that is a sector that was lost.
 """
 
 from collections.abc import Iterable
@@ -24,11 +25,13 @@ VERSION: Final = 1
 
 _ALIGNMENT: Final = 8
 _SECTOR_BYTES: Final = 512  # what a device writes whole or not at all
+_EMPTY_SECTOR: Final = bytes(_SECTOR_BYTES)
+_STRAY_BYTES_MAX: Final = 4  # not zero in the place of a header: rot where nothing was written; a header has more
 
 # magic, version, (zero), volume, file number, first sequence; then xxh3 of these
 _FILE_FIELDS: Final = Struct("<8sII16sQQ")
 _FILE_MAGIC: Final = b"DWWALF\r\n"
-# magic, payload length, kind, flags, (zero), sequence, durable sequence, xxh3 of the payload; then xxh3 of these
+# magic, payload length, kind, flags, empty sectors, sequence, durable sequence, xxh3 of the payload; then xxh3 of these
 _RECORD_FIELDS: Final = Struct("<8sIBBHQQQ")
 _RECORD_MAGIC: Final = b"\xd7WALrec\n"
 _DIGEST: Final = Struct("<Q")
@@ -69,6 +72,7 @@ class Scan:
 @attrs.frozen
 class _RecordHeader:
     length: int
+    empty_sectors: int
     sequence: int
     durable: int
     payload_digest: int
@@ -106,17 +110,30 @@ def decode_file_header(data: bytes, volume: VolumeId, name: str) -> FileHeader:
     return FileHeader(VolumeId(owner), number, first_sequence)
 
 
-def encode_record(payload: bytes, sequence: int, durable: int, number: int) -> bytes:
-    """Frame a payload as record `sequence` of file `number`, when all records up to `durable` are durable."""
+def encode_record(payload: bytes, sequence: int, durable: int, number: int, at: int) -> bytes:
+    """Frame a payload as record `sequence` of file `number`, for byte `at`, when all up to `durable` are durable."""
     length = len(payload)
     digest = xxh3_64_intdigest(payload, number)
-    fields = _RECORD_FIELDS.pack(_RECORD_MAGIC, length, _KIND_PAYLOAD, 0, 0, sequence, durable, digest)
+    empty = _empty_sectors(payload, at + RECORD_HEADER_BYTES) if _EMPTY_SECTOR in payload else 0
+    fields = _RECORD_FIELDS.pack(_RECORD_MAGIC, length, _KIND_PAYLOAD, 0, empty, sequence, durable, digest)
     return b"".join((fields, _DIGEST.pack(xxh3_64_intdigest(fields, number)), payload, _PADDING[length % _ALIGNMENT]))
 
 
 def scan(data: bytes, first_sequence: int, number: int) -> Scan:
     """Find the records of file `number`, of which `data` is the whole content, and judge what follows them."""
     return _scan_from(data, PAGE_BYTES, first_sequence, number)
+
+
+def overwritten_header(data: bytes, content: Scan, number: int) -> int | None:
+    """Where the header of a record behind the last good one was overwritten; None: nothing says that one was.
+
+    Only for a log in which a sync follows each record. There the next one begins a page, and a write that was cut short
+    leaves its header there, or zeros. In another log any bytes may stand there: of a record whose beginning was lost.
+    """
+    at = round_up(content.end, PAGE_BYTES)
+    there = data[at : at + RECORD_HEADER_BYTES]
+    is_written = len(there) - there.count(0) > _STRAY_BYTES_MAX
+    return at if is_written and _read_header(data, at, number) is None else None
 
 
 def sound_runs(data: bytes, first_sequence: int, number: int) -> list[tuple[int, Scan]]:
@@ -193,10 +210,10 @@ def _read_header(data: bytes, offset: int, number: int) -> _RecordHeader | None:
     (stored,) = _DIGEST.unpack_from(data, offset + _RECORD_FIELDS.size)
     if xxh3_64_intdigest(fields, number) != stored:
         return None
-    _, length, kind, flags, _, sequence, durable, payload_digest = _RECORD_FIELDS.unpack(fields)
+    _, length, kind, flags, empty_sectors, sequence, durable, payload_digest = _RECORD_FIELDS.unpack(fields)
     if kind != _KIND_PAYLOAD or flags != 0 or length > WAL_RECORD_BYTES_MAX:
         return None
-    return _RecordHeader(length, sequence, durable, payload_digest)
+    return _RecordHeader(length, empty_sectors, sequence, durable, payload_digest)
 
 
 def _judge_tail(data: bytes, end: int, expected: int, number: int) -> tuple[Tail, int]:
@@ -243,15 +260,21 @@ def _resembles_record(data: bytes, at: int) -> bool:
 def _looks_interrupted(data: bytes, at: int, number: int) -> bool:
     """Whether a write that a crash cut short explains the bad record at `at`.
 
-    Space is zero before it is written, and sectors are written whole: such a record ends in zeros, or misses
-    a whole sector, or the file ends. A record with none of these was written whole and altered later.
+    Space is zero before it is written, and sectors are written whole: such a record ends in zeros, or has more
+    empty sectors than it says, or the file ends. A record with none of these was written whole and altered later.
     """
     header = _read_header(data, at, number)
     if header is None:
         body = at + RECORD_HEADER_BYTES
         return _misses_sector(data, at, body) or not any(data[body : body + _ALIGNMENT])
     end = at + framed_length(header.length)
-    return end > len(data) or data[end - 1] == 0 or _misses_sector(data, at, end)
+    return end > len(data) or data[end - 1] == 0 or _empty_sectors(data[at:end], at) > header.empty_sectors
+
+
+def _empty_sectors(part: bytes, at: int) -> int:
+    """How many whole sectors are zeros in what lies at byte `at` of a file."""
+    starts = range(-at % _SECTOR_BYTES, len(part), _SECTOR_BYTES)
+    return sum(part.startswith(_EMPTY_SECTOR, start) for start in starts)
 
 
 def _misses_sector(data: bytes, start: int, end: int) -> bool:

@@ -55,7 +55,7 @@ class WalOnDisk:
             self.sync()
             self._add_file(PAGE_BYTES + length)
         self.appended += 1
-        record = encode_record(payload, self.appended, self.synced, self._number)
+        record = encode_record(payload, self.appended, self.synced, self._number, self._position)
         self._files[self._number].content[self._position : self._position + length] = record
         self._position += length
 

@@ -1,5 +1,6 @@
 """A replica whose damaged log may have held what it promised: it goes on without a say, with what is whole."""
 
+import random
 import shutil
 from pathlib import Path
 
@@ -8,15 +9,18 @@ import pytest
 from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.reach_file import ReachFile
 from dwd.adapters.sqlite_store import SqliteStore
+from dwd.adapters.wal_file import open_wal
 from dwd.model.errors import CorruptWal
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.ports import WalEnd
+from dwd.raft.record import encode_record
 from dwd.raft.recovering import TERMS_RESERVED
-from dwd.raft.types import NOBODY
+from dwd.raft.types import NOBODY, Entry, EntryKind, HardState
 from tests.unit.adapters.replica_folder import (
     RECORDS,
     THREE,
     VOLUME,
+    VOTE,
     damage,
     killed_after_renames,
     make_replica,
@@ -92,6 +96,53 @@ def test_a_log_that_was_cut(tmp_path: Path, cut: int, left: int) -> None:
         recovery = open_replica(folder)
         assert recovery.hard_state.recovering == FLOOR
         assert recovery.base_index + len(recovery.entries) == left
+
+
+def with_last_record(path: Path, data: bytes) -> tuple[DataFolder, Path, int]:
+    """A replica that has acknowledged one more command: its folder, its log's file, and where that record begins."""
+    folder = replica(path)
+    wal, _ = open_wal(folder.wal, VOLUME)
+    entry = Entry(Term(2), LogIndex(RECORDS + 1), EntryKind.COMMAND, data)
+    wal.append(encode_record(HardState(Term(2), VOTE, LogIndex(RECORDS)), [entry]))
+    wal.close()
+    (file,) = folder.wal.glob("*.wal")
+    return folder, file, (RECORDS + 1) * 4096
+
+
+def overwrite(file: Path, at: int, data: bytes) -> None:
+    """As a disk that fails."""
+    with file.open("r+b") as opened:
+        opened.seek(at)
+        opened.write(data)
+
+
+def test_zeros_in_the_last_command_do_not_make_damage_look_torn(tmp_path: Path) -> None:
+    """Small files are in the log as they are, with their empty pages."""
+    folder, file, at = with_last_record(tmp_path, b"a" * 100 + bytes(2000) + b"a" * 100)
+    overwrite(file, at + 100, b"c")
+    assert open_replica(folder).hard_state.recovering == FLOOR
+
+
+@pytest.mark.parametrize("length", [100, 3000])
+def test_a_last_record_whose_first_sector_was_overwritten(tmp_path: Path, length: int) -> None:
+    """Nothing of it looks like a record; but a write that was cut short leaves a header there, or zeros."""
+    folder, file, at = with_last_record(tmp_path, b"a" * length)
+    overwrite(file, at, random.Random(length).randbytes(512))
+    recovery = open_replica(folder)
+    assert (recovery.last_index, recovery.hard_state.recovering) == (RECORDS, FLOOR)
+
+
+@pytest.mark.parametrize(
+    ("offset", "left"),
+    [(0, bytes(512)), (0, bytes(4096)), (512, bytes(512)), (4096, bytes(4096)), (0, b"\1" + bytes(8191))],
+    ids=["header", "first page", "sector", "last page", "a bit where nothing was written"],
+)
+def test_a_write_that_was_cut_short_costs_no_vote(tmp_path: Path, offset: int, left: bytes) -> None:
+    """All nodes may lose their power at once."""
+    folder, file, at = with_last_record(tmp_path, b"a" * 1000 + bytes(2000) + b"a" * 3000)
+    overwrite(file, at + offset, left)
+    recovery = open_replica(folder)
+    assert (recovery.last_index, recovery.hard_state.vote, recovery.hard_state.recovering) == (RECORDS, VOTE, 0)
 
 
 def test_a_state_store_that_is_damaged_too_is_begun_anew(tmp_path: Path) -> None:

@@ -35,7 +35,7 @@ def build(groups: list[list[bytes]], slack: int = PAGE_BYTES) -> tuple[bytes, li
         data.extend(bytes(round_up(len(data), PAGE_BYTES) - len(data)))
         for payload in group:
             places.append((len(data), len(data) + framed_length(len(payload))))
-            data += encode_record(payload, sequence, durable, NUMBER)
+            data += encode_record(payload, sequence, durable, NUMBER, len(data))
             sequence += 1
         durable = sequence - 1
     return bytes(data) + bytes(slack), places
@@ -113,6 +113,27 @@ def test_flip_in_the_last_record_is_damage() -> None:
         assert scan(flipped(data, at), FIRST, NUMBER).tail is Tail.DAMAGED
 
 
+WITH_ZEROS = [[b"before"], [b"a" * 470, b"b" * 700 + bytes(1600) + b"c" * 700]]
+
+
+def test_golden_file_with_empty_sectors() -> None:
+    """A record says how many it has."""
+    assert build(WITH_ZEROS, slack=0)[0] == GOLDEN.with_name("wal_file_v1.1.bin").read_bytes()
+
+
+@pytest.mark.parametrize("before", [0, 200, 470])
+def test_zeros_in_the_last_payload_are_not_taken_for_a_lost_sector(before: int) -> None:
+    """Wherever the record begins in a sector: a changed byte is damage, and a sector that is lost is not."""
+    data, places = build([[b"a" * before, WITH_ZEROS[-1][-1]]])
+    start, end = places[-1]
+    for at in range(start + RECORD_HEADER_BYTES, end - 8, 13):
+        assert scan(flipped(data, at), FIRST, NUMBER).tail is Tail.DAMAGED
+    for sector in range(start - start % 512, end, 512):
+        lost = max(sector, start)
+        torn = data[:lost] + bytes(sector + 512 - lost) + data[sector + 512 :]
+        assert scan(torn, FIRST, NUMBER).tail is (Tail.CLEAN if torn == data else Tail.TORN)
+
+
 def test_lost_page_before_a_record_that_no_sync_covered_is_torn() -> None:
     """A power cut may keep a later page and lose an earlier one: without a sync between them nothing was promised."""
     data, places = build([[b"kept"], [b"a" * 5000, b"b" * 5000]])
@@ -150,7 +171,7 @@ def test_flip_in_the_padding_before_a_page_is_harmless() -> None:
 def test_record_of_another_file_is_not_believed() -> None:
     """Bytes of an older file that a disk brings back do not pass for a record, even with the right sequence."""
     data, _ = build([])
-    data = data[:PAGE_BYTES] + encode_record(b"stale", FIRST, FIRST - 1, NUMBER - 1) + bytes(100)
+    data = data[:PAGE_BYTES] + encode_record(b"stale", FIRST, FIRST - 1, NUMBER - 1, PAGE_BYTES) + bytes(100)
     assert scan(data, FIRST, NUMBER).spans == ()
 
 
