@@ -27,6 +27,7 @@ from dwd.adapters.reach_file import ReachFile
 from dwd.adapters.snapshot_files import SnapshotFiles
 from dwd.adapters.sqlite_snapshot import copy_state
 from dwd.adapters.sqlite_store import SqliteStore
+from dwd.adapters.state_rebuilding import rebuild_state
 from dwd.adapters.wal_file import FileWal, check_end, has_wal, open_wal, records_after
 from dwd.adapters.wal_mirrored import MirroredWal
 from dwd.adapters.wal_salvage import begin_anew, is_enough, sound_records
@@ -148,6 +149,8 @@ def _replace(
     left = found.held is not None and not found.stale and not mirrors
     if left and _salvage(folder, found.identity, damage):
         return
+    if left and isinstance(damage, CorruptStore) and rebuild_state(folder, found.identity.volume, damage):
+        return
     try:
         _restore(folder, found.identity, mirrors, lost, damage)
     except (CorruptWal, CorruptStore):
@@ -165,7 +168,7 @@ def _check_current(found: Found) -> None:
 def _open_own(folder: DataFolder, identity: VolumeIdentity, *, is_lone: bool = False) -> _Own:
     if identity.made and not has_wal(folder.wal):
         raise CorruptWal(f"there is no log in {folder.wal}; restore it and the state store from one backup")
-    check_end(folder.wal, ReachFile(folder.reach).end)
+    check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
     with ExitStack() as opened:
         # The log first: it is only looked at until all of it is known to be sound, and opening the store changes files.
         wal, payloads = open_wal(folder.wal, identity.volume)
@@ -205,7 +208,7 @@ def recover(
     A snapshot whose installation was cut short takes the place of the state now.
 
     Raises:
-        CorruptWal: a record cannot be read, or that snapshot has gone.
+        CorruptWal: a record cannot be read, or that snapshot is damaged or has gone.
         CorruptStore: the snapshot is no state of this volume.
         StoreFailed: the disk failed.
     """
@@ -214,9 +217,9 @@ def recover(
         recovery.add(sequence, payload)
     manifest = recovery.snapshot
     if manifest is not None and manifest.index > store.applied_index:
-        path = shelf.find(manifest.id)
+        path = shelf.find_whole(manifest.id)
         if path is None:
-            raise CorruptWal(f"the log goes on from a snapshot of entry {manifest.index}, which is not here any more")
+            raise CorruptWal(f"the log goes on from a snapshot of entry {manifest.index}, which is damaged or gone")
         store.write_replacement(path)
         store.end_replacement()
     return recovery
@@ -265,7 +268,7 @@ def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | 
     if not folder.in_cluster or not isinstance(damage, CorruptWal):
         return False
     try:
-        check_end(folder.wal, ReachFile(folder.reach).end)
+        check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
         records = sound_records(folder.wal, identity.volume)
         store = SqliteStore.open(folder.store, identity.volume)
         applied = store.applied_index

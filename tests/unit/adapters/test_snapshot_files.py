@@ -1,13 +1,18 @@
 """The snapshots of a node, on a real disk."""
 
+import errno
+import sqlite3
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from dwd.adapters.snapshot_files import SnapshotFiles, decode_manifest, encode_manifest
 from dwd.adapters.sqlite_store import SqliteStore
-from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, VolumeMismatch
+from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, Term, VolumeId
+from dwd.model.units import MIB
 from dwd.ports import SnapshotDraft
 from dwd.raft.configuration import Configuration
 from dwd.raft.types import Manifest
@@ -59,6 +64,19 @@ def source(tmp_path: Path) -> Source:
 def follower(tmp_path: Path) -> Source:
     """Of the one who is given."""
     return Source(tmp_path / "b")
+
+
+def rot(path: Path) -> None:
+    """Change a bit near the end of a file."""
+    raw = bytearray(path.read_bytes())
+    raw[-10] ^= 1
+    path.write_bytes(raw)
+
+
+def spoil_row(store: Path, key: bytes) -> None:
+    """Put a row that does not match its seal into a store that this process has open."""
+    with closing(sqlite3.connect(f"file:{store}?vfs=unix-excl", uri=True)) as connection, connection:
+        connection.execute("REPLACE INTO kv VALUES (?, ?)", (key, b"what no seal fits"))
 
 
 def _fetch(source: Source, follower: Source, manifest: Manifest) -> None:
@@ -132,11 +150,38 @@ def test_a_damaged_one_gives_way_to_the_one_before(source: Source) -> None:
     first, second = source.take(1), source.take(2)
     path = source.shelf.find(second.id)
     assert path is not None
-    raw = bytearray(Path(path).read_bytes())
-    raw[-10] ^= 1
-    Path(path).write_bytes(raw)
+    rot(Path(path))
     assert source.shelf.newest() == first
     assert source.shelf.find(second.id) is None
+
+
+def test_a_row_that_had_rotted_in_the_giver_s_store_is_not_taken(source: Source, follower: Source) -> None:
+    """Though every byte is as the id says."""
+    source.draft(6)
+    spoil_row(source.folder.parent / "db", b"key 5")
+    manifest = source.take(7, rows=0)
+    with pytest.raises(CorruptStore, match="damaged"):
+        _fetch(source, follower, manifest)
+    assert not list(follower.folder.iterdir())
+
+
+def test_no_copy_takes_the_room_of_the_log(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A log without room ends its node, and all replicas copy at about the same entry. Free pages are not copied."""
+    monkeypatch.setattr("shutil.disk_usage", lambda _: Mock(free=65 * MIB))
+    with pytest.raises(StoreFailed, match="make room"):
+        source.draft(1, rows=2000)
+    assert not list(source.folder.iterdir())
+    for row in range(2000):
+        source.store.delete(b"key %d" % row)
+    assert source.take(2).index == 2
+
+
+def test_a_copy_that_fails_leaves_nothing(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What it had written would keep the disk full."""
+    monkeypatch.setattr("dwd.adapters.snapshot_files.sync_file", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(StoreFailed, match="full"):
+        source.draft(1)
+    assert not list(source.folder.iterdir())
 
 
 def test_a_content_without_its_manifest_is_nothing(source: Source) -> None:
