@@ -3,7 +3,8 @@
 Rules: a conversion is a record of the state, so a restart goes on with it: from the beginning, which finds what is done
 already and leaves it. Files are read and written meanwhile; what moved in, or was written at the old protection, is
 caught by another pass, until one finds nothing; what is being stored when a pass begins is named before it looks. One
-conversion at a time, within the budget of background work.
+conversion at a time, within the budget of background work. One that cannot read all of its bytes is not done: it says
+so, lets the others go first, and is tried again.
 """
 
 from collections.abc import Callable, Iterator
@@ -39,6 +40,9 @@ from dwd.services.upkeep.repacker import Repacker
 _WALK_INODES: Final = 256  # of one step
 _LOOK_S: Final = 60.0  # for conversions, when nobody said that there is one
 _RETRY_S: Final = 10.0  # after a full volume or bricks that failed
+_RETRY_S_MAX: Final = 600.0
+_REST_FACTOR: Final = 10  # times as long as it took to find that bytes cannot be read: that walks the whole tree
+_VAIN_PASSES: Final = 2  # in a row: what the first has left may merely have changed while it was copied
 _SETTLE_S: Final = 0.02  # between two looks whether what was being stored is named
 
 
@@ -60,6 +64,14 @@ class ConversionStatus:
     problem: str = ""  # why it waits
 
 
+@attrs.frozen
+class _Stuck:
+    """A conversion of which only what cannot be read is left."""
+
+    problem: str
+    retry_at: float  # trio's clock
+
+
 class Converter:
     """One task; what is to be done is table J."""
 
@@ -79,6 +91,7 @@ class Converter:
         self._open_snapshot = open_snapshot
         self._wake = trio.Event()
         self._current: ConversionStatus | None = None
+        self._stuck: dict[ConversionRecord, _Stuck] = {}  # an operator's word makes another record: it is tried at once
 
     # What an operator asks for
 
@@ -150,13 +163,13 @@ class Converter:
 
     def status(self) -> tuple[ConversionStatus, ...]:
         """An immutable snapshot: every conversion that is not done."""
-        current = self._current
-        return tuple(
-            attrs.evolve(current, state=record.state)
-            if current is not None and _is_same(current, record)
-            else _status(record)
-            for record in self._metadata.state.conversions()
-        )
+        return tuple(map(self._status_of, self._metadata.state.conversions()))
+
+    def _status_of(self, record: ConversionRecord) -> ConversionStatus:
+        current, stuck = self._current, self._stuck.get(record)
+        status = current if current is not None and _is_same(current, record) else _status(record)
+        problem = status.problem or ("" if stuck is None else stuck.problem)
+        return attrs.evolve(status, state=record.state, problem=problem)
 
     # The work
 
@@ -164,23 +177,36 @@ class Converter:
         """Convert for ever."""
         while True:
             self._wake = trio.Event()
-            for record in list(self._metadata.state.conversions()):
-                if record.state is ConversionState.RUNNING:
+            records = list(self._metadata.state.conversions())
+            self._stuck = {record: self._stuck[record] for record in records if record in self._stuck}
+            for record in records:
+                rests = record in self._stuck and trio.current_time() < self._stuck[record].retry_at
+                if record.state is ConversionState.RUNNING and not rests:
                     await self.convert(record)
-            with trio.move_on_after(_LOOK_S):
+            with trio.move_on_after(_RETRY_S if self._stuck else _LOOK_S):
                 await self._wake.wait()
 
     async def convert(self, record: ConversionRecord) -> None:
-        """Until it is done, paused, or another one."""
+        """Until it is done, paused, or another one; or until all that is left cannot be read."""
         self._current = _status(record)
         await self._count_totals(record)
-        found = True
-        while found:
+        vain, progressed = 0, trio.current_time()
+        while vain < _VAIN_PASSES:
             await self._settle()
             found = await self._pass(record)
             if not self._stands(record):
                 return
-        await change_record(self._metadata, lambda: self._ending(record))
+            if found:
+                self._stuck.pop(record, None)
+                vain, progressed = 0, trio.current_time()
+            elif self._current.left:
+                vain += 1
+            else:
+                await change_record(self._metadata, lambda: self._ending(record))
+                return
+        now = trio.current_time()
+        rest_s = min(_REST_FACTOR * (now - progressed), _RETRY_S_MAX)
+        self._stuck[record] = _Stuck(unreadable(self._current.left), now + rest_s)
 
     def _ending(self, record: ConversionRecord) -> DropConversion | None:
         """Unless it is another by now: an operator's word may stand in the log that is not applied here yet."""
@@ -289,6 +315,11 @@ class Converter:
         self._wake = trio.Event()
         with trio.move_on_after(_RETRY_S):
             await self._wake.wait()
+
+
+def unreadable(pieces: int) -> str:
+    """Why bytes stay as they are, and what to do."""
+    return f"{pieces} pieces of files cannot be read: bring the missing bricks back, or delete what `dwd fsck` names"
 
 
 def _named(protection: Protection | None) -> str:

@@ -8,7 +8,7 @@ import trio
 from dwd.model.errors import NamespaceRefusal, NoSpace
 from dwd.model.ids import InodeNumber
 from dwd.model.protection import Protection
-from dwd.namespace.commands import Command, Relocate, SetProtection
+from dwd.namespace.commands import Command, Relocate, SetAttributes, SetProtection
 from dwd.namespace.records import ConversionState
 from dwd.services.upkeep.converting import ConversionStatus
 from tests.unit.services.plant import DIRECTORY, Plant, until
@@ -203,3 +203,40 @@ async def test_what_is_gone_is_refused(tmp_path: Path) -> None:
     plant = Plant(tmp_path, bricks=1)
     with pytest.raises(NamespaceRefusal):
         await plant.converter.start(InodeNumber(99), TWO)
+
+
+async def test_what_cannot_be_read_keeps_it_from_ending(tmp_path: Path, mock_clock: trio.testing.MockClock) -> None:
+    """It says so, holds up no other, and ends by itself when the bricks are back."""
+    mock_clock.rate = 1
+    plant, top, inside = await _tree(tmp_path)
+    other = plant.make(b"other", mode=DIRECTORY)
+    for brick in (1, 2, 3):
+        await plant.hide(brick)
+    await plant.converter.start(top, TWO)
+    await plant.converter.start(other, TWO)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(plant.converter.run)
+        await until(lambda: plant.state.conversion(other) is None)
+        (waiting,) = plant.converter.status()
+        assert waiting.problem.startswith("3 pieces of files cannot be read")
+        for brick in (1, 2, 3):
+            await plant.bring_back(brick)
+        mock_clock.jump(600)
+        await until(lambda: not plant.converter.status())
+        nursery.cancel_scope.cancel()
+    assert {p for number in inside for p in _protections(plant, number)} == {TWO}
+
+
+async def test_what_was_written_over_is_no_problem(tmp_path: Path) -> None:
+    """Bytes that went while they were copied stay behind, too: the next pass does not find them."""
+    plant, top, inside = await _tree(tmp_path, 1)
+    cut = [SetAttributes(inside[0], size=0)]
+
+    def truncate(command: Command) -> None:
+        if isinstance(command.operation, Relocate) and cut:
+            plant.do(cut.pop())
+
+    plant.log.before = truncate
+    await plant.converter.start(top, TWO)
+    await _convert(plant)
+    assert (cut, plant.converter.status()) == ([], ())
