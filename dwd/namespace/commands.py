@@ -240,7 +240,7 @@ class PutConversion(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class DropConversion(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """A conversion is done, if it is still the one that was `seen` (fences.py); one that is not there is no error."""
+    """A conversion or an arrival is done, if it is the one that was `seen` (fences.py); that none is there is fine."""
 
     number: InodeNumber
     seen: LogIndex | None = None

@@ -92,7 +92,7 @@ def _walk(state: State, top: Inode, pending: Pending, limit: int) -> tuple[list[
     stack, left = list(pending), limit
     while stack and left > 0:
         number, cookie = stack.pop()
-        if not _reaches(state, top.number, number):
+        if not reaches(state, top.number, number):
             continue
         listed, complete = list_directory(state, number, cookie, min(left, _PAGE_ENTRIES))
         if not complete:
@@ -105,7 +105,7 @@ def _walk(state: State, top: Inode, pending: Pending, limit: int) -> tuple[list[
     return reached, tuple(stack)
 
 
-def _reaches(state: State, root: InodeNumber, number: InodeNumber) -> bool:
+def reaches(state: State, root: InodeNumber, number: InodeNumber) -> bool:
     """Whether a directory is still below the root, with no policy in between: it may have moved since it was listed."""
     while number != root:
         inode = state.find_inode(number)
@@ -144,6 +144,15 @@ def plan_conversion(state: State, files: Sequence[InodeNumber], at: Position, de
         index, offset = index + 1, 0
     following = (index, offset) if index < len(files) else None
     return ConversionStep(RepackPlan(tuple(moves), protection), following)
+
+
+def conversion_steps(state: State, files: Sequence[InodeNumber], default: Protection) -> Iterator[ConversionStep]:
+    """All for these files, each planned when the one before is done: over the state as it is then."""
+    at: Position | None = (0, 0)
+    while at is not None:
+        step = plan_conversion(state, files, at, default)
+        yield step
+        at = step.following
 
 
 def _meant(state: State, number: SegmentId, known: dict[SegmentId, Protection | None]) -> Protection | None:

@@ -130,6 +130,11 @@ def conversion(number: InodeNumber) -> bytes:
     return _number(b"J", number)
 
 
+def arrival(number: InodeNumber) -> bytes:
+    """Table j: what was moved under another protection, and waits to be converted."""
+    return _number(b"j", number)
+
+
 def node(number: NodeId) -> bytes:
     """Table N: nodes."""
     return _number(b"N", number)

@@ -2,7 +2,8 @@
 
 A row of table P says that it was set right there; such an inode's own value is the row's, and what stands above it
 does not reach it. Everything else has a copy, which a conversion changes inode by inode (dwd.namespace.converting).
-A file that moves to another directory has that directory's from then on; a directory takes along what it has.
+A file that moves to another directory has that directory's from then on. Its bytes follow, and so does a directory
+that moves, with all that is in it (dwd.namespace.arrivals).
 """
 
 import errno
@@ -13,7 +14,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import CONVERSIONS_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
-from dwd.namespace import keys
+from dwd.namespace import arrivals, keys
 from dwd.namespace.commands import DropConversion, PutConversion, SetPolicy, SetProtection
 from dwd.namespace.fences import check_seen
 from dwd.namespace.outcomes import Done
@@ -80,6 +81,14 @@ def effective(state: State, number: InodeNumber, default: Protection) -> Protect
     return default if inode is None or inode.protection is None else inode.protection
 
 
+def ruling(state: State, number: InodeNumber) -> Protection | None:
+    """The nearest policy on or above a directory that has a name: what it has once all conversions are done."""
+    directory = state.inode(number)
+    while directory.number != ROOT and not has_own(state, directory):
+        directory = state.inode(directory.parent)
+    return directory.protection
+
+
 def strongest(protections: Iterable[Protection], default: Protection) -> Protection:
     """The one that survives most losses, and of those the one in the fewest pieces."""
     return max(protections, key=lambda one: (one.m, -one.k), default=default)
@@ -97,10 +106,16 @@ def _changed(state: State, inode: Inode, protection: Protection | None) -> Inode
 
 
 def on_arrival(state: State, moved: Inode, parent: Inode) -> Protection | None:
-    """What an inode has once it has moved into `parent`."""
-    if not moved.is_regular or moved.protection == parent.protection or has_own(state, moved):
+    """What an inode has once it has moved into `parent`; what is left to do for it is noted.
+
+    While there is a conversion, its value does not tell what its bytes have, or what is below it.
+    """
+    if moved.protection == parent.protection and not state.converting:
         return moved.protection
-    return parent.protection
+    if not (moved.is_regular or moved.is_directory) or has_own(state, moved):
+        return moved.protection
+    arrivals.note(state, moved.number, parent.number)
+    return parent.protection if moved.is_regular else moved.protection
 
 
 def forget(state: State, inode: Inode) -> None:
@@ -125,7 +140,9 @@ def put_conversion(state: State, op: PutConversion) -> Done:
 
 
 def drop_conversion(state: State, op: DropConversion) -> Done:
-    """Forget one."""
+    """Forget one, or an arrival: no command makes both, so what was seen tells which."""
+    if arrivals.drop(state, op.number, op.seen):
+        return Done()
     known = state.conversion(op.number)
     if known is not None:
         check_seen(op.seen, known)

@@ -210,6 +210,15 @@ class ConversionRecord(msgspec.Struct, frozen=True, array_like=True):
     started: int  # ns since 1970
 
 
+class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table j: a file or directory whose bytes may have another protection than the directory that it came into."""
+
+    changed: LogIndex
+    number: InodeNumber
+    parent: InodeNumber
+    time: int  # ns since 1970
+
+
 class ScrubRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table C: the one record of the scrub under way, or of the last one."""
 
@@ -325,6 +334,7 @@ AUTHORITY = Format(AuthorityRecord)
 POLICY = Format(PolicyRecord)
 BRICK = Format(BrickRecord)
 CONVERSION = Format(ConversionRecord)
+ARRIVAL = Format(ArrivalRecord)
 SCRUB = Format(ScrubRecord)
 REGION = Format(RegionRecord)
 REALM = Format(RealmRecord)

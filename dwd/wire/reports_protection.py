@@ -40,7 +40,7 @@ class SegmentPlace(msgspec.Struct, frozen=True, kw_only=True):
     bytes: ByteCount
     extents: int
     protection: str
-    wanted: str  # as it was meant to be
+    wanted: str  # that the file is to have
     margin: int  # bricks that may still be lost; below 0 it cannot be read
     bricks: tuple[int, ...]  # by shard; 0: never placed
     missing: tuple[int, ...]  # shards whose bricks are not here

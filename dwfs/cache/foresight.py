@@ -4,8 +4,8 @@ Alone on the volume, a mount knows better than the daemon what the namespace is:
 asks for and this mount does not know ends the attempt (Unknown); nothing is kept then, nor when apply() refuses: both
 are the daemon's to answer.
 
-Not known here are policies and conversions: an inode that moves may get another protection at the daemon than it gets
-here, until the daemon says so. Nobody is shown that, and bytes are stored as the daemon has it.
+Not known here are policies and conversions: a move into a directory of another protection is the daemon's to answer. An
+inode may have another protection there than here; nobody is shown that, and bytes are stored as the daemon has it.
 """
 # ruff: noqa: ARG002  the signatures are those of State and Store
 

@@ -7,6 +7,7 @@ conversion at a time, within the budget of background work. One that cannot read
 so, lets the others go first, and is tried again.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Final
@@ -17,14 +18,14 @@ import trio
 from dwd.model.errors import BrickFault, NoSpace, NothingToDo
 from dwd.model.ids import InodeNumber
 from dwd.model.protection import Protection
+from dwd.namespace import arrivals
 from dwd.namespace.commands import DropConversion, PutConversion, SetPolicy, SetProtection
 from dwd.namespace.converting import (
     ConversionStep,
     PolicyWalk,
-    Position,
     begin,
+    conversion_steps,
     estimate,
-    plan_conversion,
     plan_policy_walk,
 )
 from dwd.namespace.policies import effective
@@ -34,6 +35,7 @@ from dwd.namespace.store import Store
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record
 from dwd.services.segments.segments import Segments
+from dwd.services.upkeep.arriving import ARRIVALS_AT_ONCE, Arriving, unreadable
 from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.repacker import Repacker
 
@@ -73,7 +75,7 @@ class _Stuck:
 
 
 class Converter:
-    """One task; what is to be done is table J."""
+    """One task for table J, which says what is to be done, and one for what was moved."""
 
     def __init__(
         self,
@@ -92,6 +94,7 @@ class Converter:
         self._wake = trio.Event()
         self._current: ConversionStatus | None = None
         self._stuck: dict[ConversionRecord, _Stuck] = {}  # an operator's word makes another record: it is tried at once
+        self.arriving = Arriving(metadata, repacker, pacer, self._default, self._settle, self._tell)
 
     # What an operator asks for
 
@@ -149,7 +152,7 @@ class Converter:
             return PutConversion(number, record.protection, record.previous, state, record.changed)
 
         await change_record(self._metadata, decide)
-        self._wake.set()
+        self._tell()
 
     async def _put(
         self,
@@ -159,11 +162,27 @@ class Converter:
         state: ConversionState,
     ) -> None:
         await self._metadata.perform(PutConversion(number, protection, previous, state))
+        self._tell()
+
+    def _tell(self) -> None:
+        """Table J has changed."""
         self._wake.set()
 
     def status(self) -> tuple[ConversionStatus, ...]:
-        """An immutable snapshot: every conversion that is not done."""
-        return tuple(map(self._status_of, self._metadata.state.conversions()))
+        """An immutable snapshot: every conversion that is not done, and one for each directory where arrivals wait."""
+        return (*map(self._status_of, self._metadata.state.conversions()), *self._arrived())
+
+    def _arrived(self) -> Iterator[ConversionStatus]:
+        """Of the first ones: there may be any number."""
+        state = self._metadata.state
+        came: defaultdict[InodeNumber, list[int]] = defaultdict(list)
+        for row in arrivals.waiting(state, InodeNumber(0), ARRIVALS_AT_ONCE):
+            came[row.parent].append(row.time)
+        for number, times in came.items():
+            directory = state.find_inode(number)
+            its = None if directory is None else directory.protection
+            status = ConversionStatus(number, its, its, ConversionState.RUNNING, min(times))
+            yield attrs.evolve(status, files_total=len(times), problem=self.arriving.problem)
 
     def _status_of(self, record: ConversionRecord) -> ConversionStatus:
         current, stuck = self._current, self._stuck.get(record)
@@ -175,6 +194,11 @@ class Converter:
 
     async def run(self) -> None:
         """Convert for ever."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.arriving.run)
+            await self._run()
+
+    async def _run(self) -> None:
         while True:
             self._wake = trio.Event()
             records = list(self._metadata.state.conversions())
@@ -278,21 +302,13 @@ class Converter:
     async def _rewrite(self, record: ConversionRecord, walk: PolicyWalk) -> bool:
         """The bytes of files; whether any were."""
         found = False
-        for step in self._steps(walk):
+        for step in conversion_steps(self._metadata.state, walk.files, self._default):
             if not self._stands(record):
                 return True
             if step.plan.moves:
                 found |= await self._perform(record, step)
             await trio.lowlevel.checkpoint()
         return found
-
-    def _steps(self, walk: PolicyWalk) -> Iterator[ConversionStep]:
-        """Each planned when the one before is done: over the state as it is then."""
-        at: Position | None = (0, 0)
-        while at is not None:
-            step = plan_conversion(self._metadata.state, walk.files, at, self._default)
-            yield step
-            at = step.following
 
     async def _perform(self, record: ConversionRecord, step: ConversionStep) -> bool:
         """Write a plan's bytes anew; False: nothing of it could be."""
@@ -315,11 +331,6 @@ class Converter:
         self._wake = trio.Event()
         with trio.move_on_after(_RETRY_S):
             await self._wake.wait()
-
-
-def unreadable(pieces: int) -> str:
-    """Why bytes stay as they are, and what to do."""
-    return f"{pieces} pieces of files cannot be read: bring the missing bricks back, or delete what `dwd fsck` names"
 
 
 def _named(protection: Protection | None) -> str:

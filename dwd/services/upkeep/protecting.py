@@ -17,7 +17,7 @@ from dwd.model.protection import Protection, check_fits, parse_protection
 from dwd.model.shown import shown_name
 from dwd.model.topology import Standing
 from dwd.model.units import NS_PER_S
-from dwd.namespace.converting import Estimate, estimate
+from dwd.namespace.converting import Estimate, estimate, reaches
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.policies import effective
 from dwd.namespace.records import ConversionState
@@ -177,14 +177,22 @@ class Protecting:
     def _converting(self, path: str) -> InodeNumber:
         number = self._find(path).inode.number
         if self._state.conversion(number) is None:
-            raise NothingToDo(f"no conversion of {path} is under way")
+            raise NothingToDo(f"no conversion of {path} itself is under way")
         return number
+
+    def _under_way(self, place: _Place) -> ConversionProgress | None:
+        """Its own conversion, or else one of what was moved into it."""
+        number, found = place.inode.number, self.converter.status()
+        own = next((one for one in found if one.number == number), None)
+        if own is not None:
+            return _progress(place.path, own)
+        below = next((one for one in found if reaches(self._state, number, one.number)), None)
+        return None if below is None else _progress(self._name(below.number), below)
 
     def _report(self, place: _Place, *, dry_run: bool) -> ProtectReport:
         number = place.inode.number
         wanted = effective(self._state, number, self.default)
         row = self._state.policy(number)
-        under_way = next((one for one in self.converter.status() if one.number == number), None)
         previous = None if row is None or row.previous in {None, row.protection} else row.previous
         return ProtectReport(
             path=place.path,
@@ -193,7 +201,7 @@ class Protecting:
             previous=None if previous is None else previous.name,
             now=self.now(wanted).name,
             dry_run=dry_run,
-            conversion=None if under_way is None else _progress(place.path, under_way),
+            conversion=self._under_way(place),
             estimate=None,
         )
 

@@ -12,6 +12,7 @@ import attrs
 from dwd.model.errors import NamespaceRefusal, Refusal, UnknownBrick
 from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, SegmentId
 from dwd.model.inode import Inode
+from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.model.shown import read_name
 from dwd.namespace.locating import Portion, portions, resolve
@@ -38,6 +39,7 @@ class _Gathered:
     gone: Collection[BrickId]
     bad: BadShards
     limit: int
+    default: Protection  # the volume's
     files: int = 0
     size: int = 0
     inline: int = 0
@@ -50,7 +52,7 @@ class _Gathered:
     shards: Counter[BrickId] = attrs.Factory(Counter)
     used_on: Counter[BrickId] = attrs.Factory(Counter)
 
-    def add(self, portion: Portion) -> None:
+    def add(self, portion: Portion, inode: Inode) -> None:
         """Count in bytes of one file in one segment."""
         self.size += portion.bytes
         segment = portion.segment
@@ -70,7 +72,7 @@ class _Gathered:
                     bytes=portion.bytes,
                     extents=portion.extents,
                     protection=segment.protection.name,
-                    wanted=segment.meant.name,
+                    wanted=(inode.protection or self.default).name,
                     margin=left,
                     bricks=tuple(segment.bricks),
                     missing=tuple(sorted(missing)),
@@ -99,7 +101,7 @@ def gather(state: State, path: bytes, gathered: _Gathered, beat: Beat) -> Inode:
         while start is not None:
             page, start = portions(state, inode.number, start, _PAGE)
             for portion in page:
-                gathered.add(portion)
+                gathered.add(portion, inode)
             beat(done)
     return top
 
@@ -137,7 +139,7 @@ class Questions:
     async def where(self, path: str, limit: int, show: ShowProgress) -> WhereReport:
         """Where the bytes of a file are, or of everything in a directory. Raises NamespaceRefusal."""
         name = volume_path(path)
-        found = _Gathered(self.register.absent(), self.healer.bad_shards(), limit)
+        found = _Gathered(self.register.absent(), self.healer.bad_shards(), limit, self.register.segments.protection)
         try:
             top = await self.snapshots.ask(lambda state, beat: gather(state, name, found, beat), show)
         except NamespaceRefusal as refusal:

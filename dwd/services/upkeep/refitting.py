@@ -1,6 +1,6 @@
-"""Write anew, at their own protection, bytes of files that lie in a segment of another: files move between policies.
+"""Write anew, at their own protection, bytes of files that lie in a segment of another.
 
-Who renames a file into a directory with another policy does not wait for its bytes. The scrub meets every segment
+A segment that a mount has packed for files of several policies has the strongest of them. The scrub meets every segment
 within its days, and has what does not fit moved.
 """
 

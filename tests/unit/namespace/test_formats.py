@@ -61,6 +61,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.outbox import OUTBOX, OutboxRecord
 from dwd.namespace.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.namespace.records import (
+    ArrivalRecord,
     AuthorityRecord,
     BrickRecord,
     ContentsRecord,
@@ -113,6 +114,7 @@ SEGMENT = Segment(
     bytes(range(32)),
 )
 RS, COPIES = Protection(4, 2), Protection(1, 2)
+LENT = SessionRecord(LogIndex(9), "/mnt", 5, RequestNumber(4), next_number=FILE, numbers_end=LARGE)
 FALLBACK = replace(SEGMENT, protection=COPIES, wanted=RS)
 HASH, KEY = bytes(range(32)), bytes(range(32, 64))
 GROUP = bytes(range(16))
@@ -231,13 +233,11 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "P": (PolicyRecord(LogIndex(9), RS, COPIES), records.POLICY),  # type: ignore[dict-item]
     "K": (BRICK, records.BRICK),  # type: ignore[dict-item]
     "J": (CONVERSION, records.CONVERSION),  # type: ignore[dict-item]
+    "j": (ArrivalRecord(LogIndex(9), FILE, PARENT, 5), records.ARRIVAL),  # type: ignore[dict-item]
     "C": (ScrubRecord(LogIndex(9), 5, SEGMENT.id, 0, 7, 300, 1), records.SCRUB),  # type: ignore[dict-item]
     "M": (SessionRecord(LogIndex(9), "/mnt", 5, RequestNumber(4)), records.SESSION),  # type: ignore[dict-item]
     "M-daemon": (SessionRecord(LogIndex(9), "d", 5, RequestNumber(4), NodeId(2), daemon=True), records.SESSION),  # type: ignore[dict-item]
-    "M-lent": (
-        SessionRecord(LogIndex(9), "/mnt", 5, RequestNumber(4), next_number=FILE, numbers_end=LARGE),
-        records.SESSION,
-    ),  # type: ignore[dict-item]
+    "M-lent": (LENT, records.SESSION),  # type: ignore[dict-item]
     "I-level": (replace(INODE, read_level=ReadLevel.LOCAL), records.INODE),  # type: ignore[dict-item]
     "V-levels": (VolumeRecord(LogIndex(9), 7, 5, Epoch(2), *(12, 11, 10, 9), ReadLevel.QUORUM, True), records.VOLUME),  # type: ignore[dict-item]
     "N": (NODE, records.NODE),  # type: ignore[dict-item]
@@ -349,7 +349,7 @@ def test_outcomes_have_not_changed() -> None:
 
 def test_records_have_not_changed() -> None:
     """Every value of every table can be read for ever."""
-    golden = pinned("records_v1.7.txt")
+    golden = pinned("records_v1.8.txt")
     assert golden.keys() == RECORDS.keys()
     for name, (record, layout) in RECORDS.items():
         assert layout.encode(record) == golden[name]

@@ -29,6 +29,7 @@ def test_layout_is_pinned() -> None:
     assert keys.AUTHORITY == b"A"
     assert keys.policy(inode) == b"P" + RAW
     assert keys.conversion(inode) == b"J" + RAW
+    assert keys.arrival(inode) == b"j" + RAW
     assert keys.brick(BrickId(NUMBER)) == b"K" + RAW
     assert keys.node(NodeId(NUMBER)) == b"N" + RAW
     assert keys.token(b"t" * 32) == b"U" + b"t" * 32

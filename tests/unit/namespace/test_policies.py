@@ -7,7 +7,7 @@ import pytest
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.limits import CONVERSIONS_MAX
 from dwd.model.protection import Protection
-from dwd.namespace import keys, policies
+from dwd.namespace import arrivals, keys, policies
 from dwd.namespace.commands import (
     DropConversion,
     Link,
@@ -251,3 +251,19 @@ def test_a_conversion_that_is_another_by_now(volume: Volume) -> None:
     volume.do(DropConversion(file, now.changed))
     volume.do(DropConversion(file, now.changed))
     assert volume.refused(PutConversion(file, MIRROR, RS, PAUSED, now.changed)) == errno.ESTALE
+
+
+def test_only_a_move_to_another_protection_leaves_a_row(volume: Volume) -> None:
+    """And whoever has seen an earlier move does not end a later one."""
+    top, plain = protected(volume, b"top", RS), volume.make(b"plain", DIRECTORY).number
+    file = volume.make(b"file").number
+    volume.do(Rename(ROOT, b"file", plain, b"file"))
+    assert arrivals.waiting(volume.state, ROOT, 9) == []
+    volume.do(Rename(plain, b"file", top, b"file"))
+    (first,) = arrivals.waiting(volume.state, ROOT, 9)
+    volume.do(Rename(top, b"file", ROOT, b"file"))
+    volume.do(DropConversion(file, first.changed))
+    (second,) = arrivals.waiting(volume.state, ROOT, 9)
+    assert (first.parent, second.parent) == (top, ROOT)
+    volume.do(DropConversion(file, second.changed))
+    assert arrivals.waiting(volume.state, ROOT, 9) == []

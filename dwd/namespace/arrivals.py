@@ -1,0 +1,36 @@
+"""Table j: what has come into a directory of another protection, and has not been converted yet.
+
+A rename walks no tree and waits for no byte: it leaves a row, and the leader does the rest
+(dwd.services.upkeep.arriving). No outcome depends on a row, so a log from before there were any comes to the same.
+"""
+
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.namespace import keys, records
+from dwd.namespace.records import ArrivalRecord
+from dwd.namespace.state import State
+
+
+def note(state: State, number: InodeNumber, parent: InodeNumber) -> None:
+    """An inode has come into a directory; an earlier arrival of it counts no more."""
+    state.put(keys.arrival(number), records.ARRIVAL.encode(ArrivalRecord(state.index, number, parent, state.time)))
+
+
+def find(state: State, number: InodeNumber) -> ArrivalRecord | None:
+    """The row of an inode, or None."""
+    raw = state.store.get(keys.arrival(number))
+    return None if raw is None else records.ARRIVAL.decode(raw)
+
+
+def waiting(state: State, first: InodeNumber, limit: int) -> list[ArrivalRecord]:
+    """Some rows, from an inode on. Their inodes may be gone: an unlink does not look here."""
+    rows = state.store.range(keys.arrival(first), keys.table(b"j")[1], limit)
+    return [records.ARRIVAL.decode(raw) for _, raw in rows]
+
+
+def drop(state: State, number: InodeNumber, seen: LogIndex | None) -> bool:
+    """Forget an arrival if it is the one that was seen; whether it was."""
+    known = find(state, number)
+    if known is None or known.changed != seen:
+        return False
+    state.delete(keys.arrival(number))
+    return True

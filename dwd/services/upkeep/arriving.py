@@ -1,0 +1,136 @@
+"""Give what was moved the protection of its new directory: table j, worked off (dwd.namespace.arrivals).
+
+Rules: a directory gets a conversion of its own. Files are written anew here, many in one segment, and do not wait for
+conversions. A row goes when nothing is left to do for it, unless its inode has moved again since it was read.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.inode import Inode
+from dwd.model.limits import CONVERSIONS_MAX
+from dwd.model.protection import Protection
+from dwd.namespace import arrivals
+from dwd.namespace.commands import DropConversion, PutConversion, SetProtection
+from dwd.namespace.converting import conversion_steps
+from dwd.namespace.policies import has_own, ruling
+from dwd.namespace.records import ArrivalRecord, ConversionState
+from dwd.namespace.repacking import RepackPlan
+from dwd.services.metadata.metadata import Metadata
+from dwd.services.timing.beats import next_beat
+from dwd.services.upkeep.pacing import Pacer
+from dwd.services.upkeep.repacker import Repacker
+
+ARRIVALS_AT_ONCE: Final = 256
+_CONVERSIONS_MOST: Final = CONVERSIONS_MAX // 2  # the others are the operator's
+_LOOK_S: Final = 1.0
+_RETRY_S: Final = 10.0
+
+
+def unreadable(pieces: int) -> str:
+    """Why bytes stay as they are, and what to do."""
+    return f"{pieces} pieces of files cannot be read: bring the missing bricks back, or delete what `dwd fsck` names"
+
+
+@attrs.define(eq=False)
+class Arriving:
+    """One task."""
+
+    _metadata: Metadata
+    _repacker: Repacker
+    _pacer: Pacer
+    _default: Protection  # the volume's
+    _settle: Callable[[], Awaitable[None]]  # until what is being stored now is named
+    _begun: Callable[[], None]  # there is one more conversion
+    problem: str = attrs.field(default="", init=False)  # why some wait
+
+    async def run(self) -> None:
+        """Look for ever."""
+        while True:
+            await next_beat(_RETRY_S if self.problem else _LOOK_S)
+            await self.take_in()
+
+    async def take_in(self) -> None:
+        """Go through the table once."""
+        first, problem = InodeNumber(0), ""
+        while rows := arrivals.waiting(self._metadata.state, first, ARRIVALS_AT_ONCE):
+            problem = await self._take(rows) or problem
+            first = InodeNumber(rows[-1].number + 1)
+        self.problem = problem
+
+    async def _take(self, rows: Sequence[ArrivalRecord]) -> str:
+        """Says why some of them wait."""
+        files: list[InodeNumber] = []
+        undone: set[InodeNumber] = set()
+        for row in rows:
+            inode = self._named(row.number)
+            if inode is None:
+                continue
+            if inode.is_directory and not await self._convert(inode):
+                undone.add(row.number)
+            elif inode.is_regular and not self._is_converted_anyway(row.parent):
+                files.append(row.number)
+        await self._settle()
+        problem = await self._rewrite(files, undone)
+        for row in rows:
+            if row.number not in undone:
+                self._metadata.submit(DropConversion(row.number, row.changed), lambda _: None)
+        self._metadata.pump()
+        if self._metadata.is_behind:
+            await self._metadata.catch_up()
+        await trio.lowlevel.checkpoint()
+        return problem
+
+    def _named(self, number: InodeNumber) -> Inode | None:
+        inode = self._metadata.state.find_inode(number)
+        return inode if inode is not None and inode.links else None
+
+    def _is_converted_anyway(self, number: InodeNumber) -> bool:
+        """Whether a conversion has yet to come by a directory: what that has now is not what its files are to have."""
+        directory = self._named(number)
+        return directory is not None and directory.protection != ruling(self._metadata.state, number)
+
+    async def _convert(self, directory: Inode) -> bool:
+        """Hand down the policy above it, and begin a conversion; False: not now, or things changed meanwhile."""
+        state, number = self._metadata.state, directory.number
+        if has_own(state, directory):
+            return True
+        if len(state.converting) >= _CONVERSIONS_MOST:
+            return False
+        above, known = ruling(state, number), state.conversion(number)
+        goes, seen = (ConversionState.RUNNING, LogIndex(0)) if known is None else (known.state, known.changed)
+        try:
+            await self._metadata.perform(SetProtection(number, above))
+            await self._metadata.perform(PutConversion(number, above, above, goes, seen))
+        except NamespaceRefusal:
+            return False
+        self._begun()
+        now = self._named(number)
+        return now is None or now.protection == ruling(state, number)
+
+    async def _rewrite(self, files: Sequence[InodeNumber], undone: set[InodeNumber]) -> str:
+        """Write their bytes anew; those of which some may be left come into `undone`. Says why, if they wait."""
+        unread = 0
+        for step in conversion_steps(self._metadata.state, files, self._default):
+            moves = step.plan.moves
+            try:
+                moved = await self._perform(step.plan) if moves else 0
+            except (NoSpace, BrickFault) as failure:
+                undone.update(files)
+                return str(failure)
+            if moved < len(moves):
+                undone.update(move.number for move in moves)
+                unread += sum(self._metadata.state.find_extent(m.number, m.offset) == m.extent for m in moves)
+            await trio.lowlevel.checkpoint()
+        return unreadable(unread) if unread else ""
+
+    async def _perform(self, plan: RepackPlan) -> int:
+        await self._pacer.spend(2 * plan.bytes, plan.protection.width)
+        moved = await self._repacker.perform(plan)
+        self._pacer.excuse(2 * plan.bytes)
+        return moved
