@@ -5,14 +5,18 @@ A rename walks no tree and waits for no byte: it leaves a row, and the leader do
 """
 
 from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.protection import Protection
 from dwd.namespace import keys, records
 from dwd.namespace.records import ArrivalRecord
 from dwd.namespace.state import State
 
 
-def note(state: State, number: InodeNumber, parent: InodeNumber) -> None:
-    """An inode has come into a directory; an earlier arrival of it counts no more."""
-    state.put(keys.arrival(number), records.ARRIVAL.encode(ArrivalRecord(state.index, number, parent, state.time)))
+def note(state: State, number: InodeNumber, parent: InodeNumber, *others: Protection | None) -> None:
+    """An inode has come into a directory. With `others` it has several names, and earlier arrivals still count."""
+    known = find(state, number) if others else None
+    asked = tuple(dict.fromkeys(others if known is None else known.others + others))
+    record = ArrivalRecord(state.index, number, parent, state.time, asked)
+    state.put(keys.arrival(number), records.ARRIVAL.encode(record))
 
 
 def find(state: State, number: InodeNumber) -> ArrivalRecord | None:

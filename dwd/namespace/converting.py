@@ -7,6 +7,7 @@ A pass over a tree may miss what is made or moved in it meanwhile: whoever perfo
 nothing to change.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeAlias
 
@@ -18,7 +19,7 @@ from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_M
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.namespace.commands import SetProtection
-from dwd.namespace.policies import effective, has_own
+from dwd.namespace.policies import effective, has_other_names, has_own, is_weaker
 from dwd.namespace.queries import list_directory
 from dwd.namespace.repacking import Move, RepackPlan, bounded, living_in
 from dwd.namespace.state import State
@@ -66,7 +67,7 @@ def begin(root: InodeNumber) -> Pending:
     return ((root, 0),)
 
 
-def plan_policy_walk(state: State, root: InodeNumber, pending: Pending, limit: int) -> PolicyWalk:
+def plan_policy_walk(state: State, root: InodeNumber, pending: Pending, limit: int, default: Protection) -> PolicyWalk:
     """Look at some `limit` inodes below `root`: which protections are to become the root's.
 
     Those with a policy of their own, and what is below them, are passed over.
@@ -78,10 +79,15 @@ def plan_policy_walk(state: State, root: InodeNumber, pending: Pending, limit: i
     changes = (
         SetProtection(inode.number, top.protection, inode.changed)
         for inode in reached
-        if inode.protection != top.protection
+        if inode.protection != top.protection and not _keeps(inode, top.protection, default)
     )
     files = (inode.number for inode in reached if inode.is_regular and inode.allocated)
     return PolicyWalk(tuple(changes), tuple(files), following)
+
+
+def _keeps(inode: Inode, offered: Protection | None, default: Protection) -> bool:
+    """Whether a file stays as it is: another of its names may be under the policy that it has."""
+    return has_other_names(inode) and is_weaker(offered, inode.protection, default)
 
 
 def _walk(state: State, top: Inode, pending: Pending, limit: int) -> tuple[list[Inode], Pending]:
@@ -183,10 +189,10 @@ def plan_misfits(state: State, segment: Segment, default: Protection) -> RepackP
     return bounded(chosen, protection)
 
 
-def estimate(state: State, root: InodeNumber, wanted: Protection) -> Iterator[Estimate]:
+def estimate(state: State, root: InodeNumber, wanted: Protection, default: Protection) -> Iterator[Estimate]:
     """What everything that a policy on `root` would reach comes to: running totals, of which the last is the answer."""
     top = state.find_inode(root)
-    counting = _Counting(state, wanted)
+    counting = _Counting(state)
     pending = begin(root) if top is not None else ()
     while top is not None and pending:
         reached, pending = _walk(state, top, pending, _PAGE_ENTRIES)
@@ -194,45 +200,46 @@ def estimate(state: State, root: InodeNumber, wanted: Protection) -> Iterator[Es
             counting.directories += inode.is_directory
             counting.files += inode.is_regular
             if inode.allocated:
-                yield from counting.add_file(inode.number)
+                keeps = inode.number != root and _keeps(inode, wanted, default)
+                yield from counting.add_file(inode.number, (inode.protection or default) if keeps else wanted)
         yield counting.total()
 
 
 class _Counting:
     """The sums of an estimate."""
 
-    def __init__(self, state: State, wanted: Protection) -> None:
+    def __init__(self, state: State) -> None:
         self._state = state
-        self._wanted = wanted
-        self._protections: dict[SegmentId, Protection] = {}
+        self._protections: dict[SegmentId, Protection | None] = {}
         self.files = self.directories = 0
-        self._bytes = self._to_rewrite = self._before = 0
+        self._to_rewrite = self._before = 0
+        self._to_have: Counter[Protection] = Counter()  # bytes
 
-    def add_file(self, number: InodeNumber) -> Iterator[Estimate]:
+    def add_file(self, number: InodeNumber, wanted: Protection) -> Iterator[Estimate]:
         """Count a file's extents; tells of it now and then, for it may have millions."""
         for seen, (_, extent) in enumerate(self._state.extents(number, 0, FILE_BYTES_MAX), 1):
-            self._bytes += extent.length
+            self._to_have[wanted] += extent.length
             if extent.inline:
                 self._before += extent.length
             else:
-                protection = self._protection_of(extent.segment)
+                protection = self._protection_of(extent.segment) or wanted
                 self._before += _stored(extent.length, protection)
-                self._to_rewrite += extent.length if protection != self._wanted else 0
+                self._to_rewrite += extent.length if protection != wanted else 0
             if seen % _ESTIMATE_EVERY == 0:
                 yield self.total()
 
     def total(self) -> Estimate:
         """The sums so far."""
-        after = _stored(self._bytes, self._wanted)
-        return Estimate(self.files, self.directories, self._bytes, self._to_rewrite, self._before, after)
+        after = sum(_stored(length, protection) for protection, length in self._to_have.items())
+        return Estimate(self.files, self.directories, self._to_have.total(), self._to_rewrite, self._before, after)
 
-    def _protection_of(self, number: SegmentId) -> Protection:
+    def _protection_of(self, number: SegmentId) -> Protection | None:
         if len(self._protections) >= _SEGMENTS_KNOWN_MAX:
             self._protections.clear()
         known = self._protections.get(number)
         if known is None:
             segment = self._state.find_segment(number)
-            known = self._protections[number] = self._wanted if segment is None else segment.protection
+            known = self._protections[number] = None if segment is None else segment.protection
         return known
 
 

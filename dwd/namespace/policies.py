@@ -3,7 +3,8 @@
 A row of table P says that it was set right there; such an inode's own value is the row's, and what stands above it
 does not reach it. Everything else has a copy, which a conversion changes inode by inode (dwd.namespace.converting).
 A file that moves to another directory has that directory's from then on. Its bytes follow, and so does a directory
-that moves, with all that is in it (dwd.namespace.arrivals).
+that moves, with all that is in it (dwd.namespace.arrivals). A file with several names does not know where the others
+are: it is given what is stronger, and never what is weaker.
 """
 
 import errno
@@ -91,7 +92,21 @@ def ruling(state: State, number: InodeNumber) -> Protection | None:
 
 def strongest(protections: Iterable[Protection], default: Protection) -> Protection:
     """The one that survives most losses, and of those the one in the fewest pieces."""
-    return max(protections, key=lambda one: (one.m, -one.k), default=default)
+    return max(protections, key=_strength, default=default)
+
+
+def has_other_names(inode: Inode) -> bool:
+    """Whether it is a file that may be under several policies."""
+    return inode.links > 1 and inode.is_regular
+
+
+def is_weaker(one: Protection | None, other: Protection | None, default: Protection) -> bool:
+    """Whether `one` protects less; None is the volume's, `default`."""
+    return _strength(one or default) < _strength(other or default)
+
+
+def _strength(protection: Protection) -> tuple[int, int]:
+    return protection.m, -protection.k
 
 
 def _inherited(state: State, inode: Inode) -> Protection | None:
@@ -114,8 +129,15 @@ def on_arrival(state: State, moved: Inode, parent: Inode) -> Protection | None:
         return moved.protection
     if not (moved.is_regular or moved.is_directory) or has_own(state, moved):
         return moved.protection
-    arrivals.note(state, moved.number, parent.number)
+    others = (moved.protection,) if has_other_names(moved) else ()
+    arrivals.note(state, moved.number, parent.number, *others)
     return parent.protection if moved.is_regular else moved.protection
+
+
+def on_link(state: State, linked: Inode, parent: Inode) -> None:
+    """A file has got a name in `parent`, which may ask for more than it has."""
+    if linked.protection != parent.protection and linked.is_regular and not has_own(state, linked):
+        arrivals.note(state, linked.number, parent.number, parent.protection)
 
 
 def forget(state: State, inode: Inode) -> None:

@@ -217,6 +217,7 @@ class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
     number: InodeNumber
     parent: InodeNumber
     time: int  # ns since 1970
+    others: tuple[Protection | None, ...] = ()  # that other names of the file ask for; None: the volume's
 
 
 class ScrubRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -140,6 +140,7 @@ def link(state: State, op: Link) -> Done:
     if inode.links >= LINKS_MAX:
         raise NamespaceRefusal(errno.EMLINK)
     state.put_entry(parent.number, op.name, inode)
+    policies.on_link(state, inode, parent)
     linked = state.change(inode, links=inode.links + 1, ctime=state.time)
     return Done((linked, change_directory(state, parent, 1)))
 

@@ -322,10 +322,10 @@ class Namespace(RuleBasedStateMachine):
 
     @rule(root=nodes, limit=st.integers(1, 9))
     def convert(self, root: Node, limit: int) -> None:
-        """Everything that a policy reaches has the root's, and its bytes lie in segments of it; nobody can tell."""
+        """Everything that a policy reaches has the root's, but a file of several names no weaker one; bytes too."""
         pending, state = begin(root.number), self.volume.state
         while pending:
-            step = plan_policy_walk(state, root.number, pending, limit)
+            step = plan_policy_walk(state, root.number, pending, limit, NONE)
             pending = step.pending
             for change in step.changes:
                 self.volume.do(change)
@@ -336,10 +336,12 @@ class Namespace(RuleBasedStateMachine):
                 if conversion.plan.moves:
                     assert perform(self.volume, conversion.plan) == len(conversion.plan.moves)
         for node in root.reached() if root in self.alive else ():
-            node.protection = root.protection
+            order = [None, MIRROR, RS]
+            if node.names == 1 or order.index(root.protection) > order.index(node.protection):
+                node.protection = root.protection
             for _, extent in state.extents(node.number, 0, 100):
                 segment = state.find_segment(extent.segment)
-                assert segment is None or segment.protection == (root.protection or NONE)
+                assert segment is None or segment.protection == (node.protection or NONE)
                 assert segment is not None or extent.inline
 
     @rule()

@@ -4,7 +4,7 @@ Rules: a directory gets a conversion of its own. Files are written anew here, ma
 conversions. A row goes when nothing is left to do for it, unless its inode has moved again since it was read.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -18,7 +18,7 @@ from dwd.model.protection import Protection
 from dwd.namespace import arrivals
 from dwd.namespace.commands import DropConversion, PutConversion, SetProtection
 from dwd.namespace.converting import conversion_steps
-from dwd.namespace.policies import has_own, ruling
+from dwd.namespace.policies import has_own, is_weaker, ruling
 from dwd.namespace.records import ArrivalRecord, ConversionState
 from dwd.namespace.repacking import RepackPlan
 from dwd.services.metadata.metadata import Metadata
@@ -65,16 +65,16 @@ class Arriving:
 
     async def _take(self, rows: Sequence[ArrivalRecord]) -> str:
         """Says why some of them wait."""
-        files: list[InodeNumber] = []
+        files: dict[InodeNumber, ArrivalRecord] = {}
         undone: set[InodeNumber] = set()
         for row in rows:
             inode = self._named(row.number)
             if inode is None:
                 continue
-            if inode.is_directory and not await self._convert(inode):
+            if not await (self._convert(inode) if inode.is_directory else self._strengthen(inode, row)):
                 undone.add(row.number)
-            elif inode.is_regular and not self._is_converted_anyway(row.parent):
-                files.append(row.number)
+            elif inode.is_regular and (row.others or not self._is_converted_anyway(row.parent)):
+                files[row.number] = row
         await self._settle()
         problem = await self._rewrite(files, undone)
         for row in rows:
@@ -113,11 +113,29 @@ class Arriving:
         now = self._named(number)
         return now is None or now.protection == ruling(state, number)
 
-    async def _rewrite(self, files: Sequence[InodeNumber], undone: set[InodeNumber]) -> str:
+    async def _strengthen(self, file: Inode, row: ArrivalRecord) -> bool:
+        """Give a file the strongest that any of its names asks for; False: it changed meanwhile."""
+        best = file.protection
+        for other in row.others:
+            best = other if is_weaker(best, other, self._default) else best
+        if best == file.protection or has_own(self._metadata.state, file):
+            return True
+        try:
+            done = await self._metadata.perform(SetProtection(file.number, best, file.changed))
+        except NamespaceRefusal:
+            return False
+        return done.inodes[0].protection == best
+
+    async def _rewrite(self, files: Mapping[InodeNumber, ArrivalRecord], undone: set[InodeNumber]) -> str:
         """Write their bytes anew; those of which some may be left come into `undone`. Says why, if they wait."""
         unread = 0
-        for step in conversion_steps(self._metadata.state, files, self._default):
+        for step in conversion_steps(self._metadata.state, list(files), self._default):
             moves = step.plan.moves
+            if any(
+                arrivals.find(self._metadata.state, number) != files[number] for number in {m.number for m in moves}
+            ):
+                undone.update(move.number for move in moves)  # one has moved again: the plan may weaken it
+                continue
             try:
                 moved = await self._perform(step.plan) if moves else 0
             except (NoSpace, BrickFault) as failure:

@@ -267,7 +267,7 @@ class Converter:
         def count() -> tuple[int, int]:
             with self._open_snapshot() as store:
                 files = to_rewrite = 0
-                for total in estimate(State(store), record.number, wanted):
+                for total in estimate(State(store), record.number, wanted, self._default):
                     files, to_rewrite = total.files, total.to_rewrite
                 return files, to_rewrite
 
@@ -282,7 +282,7 @@ class Converter:
         found = False
         pending = begin(record.number)
         while pending and self._stands(record):
-            walk = plan_policy_walk(self._metadata.state, record.number, pending, _WALK_INODES)
+            walk = plan_policy_walk(self._metadata.state, record.number, pending, _WALK_INODES, self._default)
             found |= await self._hand_down(walk)
             found |= await self._rewrite(record, walk)
             self._note(files=len(walk.files))

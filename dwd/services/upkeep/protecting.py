@@ -79,7 +79,7 @@ class Protecting:
         place, wanted = self._find(path), self._parse(mode)
         target = wanted or place.inherited or self.default
         number = place.inode.number
-        found = await self.snapshots.ask(lambda state, beat: _estimate(state, number, target, beat), show)
+        found = await self.snapshots.ask(lambda state, beat: _estimate(state, number, target, self.default, beat), show)
         counted = ConversionEstimate(
             files=found.files,
             directories=found.directories,
@@ -206,10 +206,10 @@ class Protecting:
         )
 
 
-def _estimate(state: State, number: InodeNumber, wanted: Protection, beat: Beat) -> Estimate:
+def _estimate(state: State, number: InodeNumber, wanted: Protection, default: Protection, beat: Beat) -> Estimate:
     """The last of the running totals."""
     total = Estimate(0, 0, 0, 0, 0, 0)
-    for total in estimate(state, number, wanted):
+    for total in estimate(state, number, wanted, default):
         beat(total.files)
     return total
 

@@ -41,7 +41,7 @@ def walk(volume: Volume, root: InodeNumber, limit: int) -> tuple[int, set[InodeN
     """One pass, performed: how many were changed, and the files that it came by."""
     pending, changed, files, steps = begin(root), 0, set[InodeNumber](), 0
     while pending:
-        step = plan_policy_walk(volume.state, root, pending, limit)
+        step = plan_policy_walk(volume.state, root, pending, limit, NONE)
         assert len(step.changes) <= limit
         assert len(step.files) <= limit
         for change in step.changes:
@@ -132,14 +132,14 @@ def test_what_moved_out_is_not_changed(volume: Volume) -> None:
     late = volume.make(b"late", DIRECTORY).number
     below = volume.make(b"below", parent=late).number
     volume.do(SetPolicy(top, RS))
-    step = plan_policy_walk(volume.state, top, begin(top), 2)
+    step = plan_policy_walk(volume.state, top, begin(top), 2, NONE)
     for change in step.changes:
         volume.do(change)
     volume.do(Rename(top, b"moved", away, b"moved"))
     volume.do(RemoveDirectory(top, b"removed"))
     volume.do(Rename(ROOT, b"late", top, b"late"))
     assert {number for number, _ in step.pending} == {moved, removed}
-    rest = plan_policy_walk(volume.state, top, step.pending, 100)
+    rest = plan_policy_walk(volume.state, top, step.pending, 100, NONE)
     assert (rest.changes, rest.pending) == ((), ())
     assert volume.inode(file).protection is None
     assert walk(volume, top, 100)[0] == 2
@@ -153,11 +153,11 @@ def test_policy_that_was_set_during_a_pass(volume: Volume) -> None:
     lower = volume.make(b"lower", DIRECTORY, middle).number
     file = volume.make(b"file", parent=lower).number
     volume.do(SetPolicy(top, RS))
-    pending = plan_policy_walk(volume.state, top, begin(top), 1).pending
-    pending = plan_policy_walk(volume.state, top, pending, 1).pending
+    pending = plan_policy_walk(volume.state, top, begin(top), 1, NONE).pending
+    pending = plan_policy_walk(volume.state, top, pending, 1, NONE).pending
     assert pending == ((lower, 0),)
     volume.do(SetPolicy(middle, MIRROR))
-    assert plan_policy_walk(volume.state, top, pending, 10).changes == ()
+    assert plan_policy_walk(volume.state, top, pending, 10, NONE).changes == ()
     assert volume.inode(file).protection is None
 
 
@@ -166,7 +166,7 @@ def test_what_changed_since_the_plan_is_left(volume: Volume) -> None:
     top = volume.make(b"top", DIRECTORY).number
     file = volume.make(b"file", parent=top).number
     volume.do(SetPolicy(top, RS))
-    (change,) = plan_policy_walk(volume.state, top, begin(top), 10).changes
+    (change,) = plan_policy_walk(volume.state, top, begin(top), 10, NONE).changes
     volume.do(Rename(top, b"file", ROOT, b"file"))
     volume.do(change)
     assert volume.inode(file).protection is None
@@ -280,7 +280,7 @@ def test_ranges_that_covered_each_other(volume: Volume) -> None:
 
 def last(volume: Volume, root: InodeNumber, wanted: Protection) -> Estimate:
     """What an estimate ends with."""
-    return list(estimate(volume.state, root, wanted))[-1]
+    return list(estimate(volume.state, root, wanted, NONE))[-1]
 
 
 def test_estimate(volume: Volume) -> None:
@@ -297,7 +297,7 @@ def test_estimate(volume: Volume) -> None:
     assert last(volume, top, RS) == Estimate(2, 1, 1204, 400, 400 + 1200 + 4, 1806)
     assert last(volume, top, MIRROR) == Estimate(2, 1, 1204, 1200, 1604, 2408)
     assert last(volume, three, MIRROR) == Estimate(1, 0, 100, 100, 100, 200)
-    assert list(estimate(volume.state, InodeNumber(99), RS)) == []
+    assert list(estimate(volume.state, InodeNumber(99), RS, NONE)) == []
 
 
 def test_estimate_tells_of_itself(volume: Volume) -> None:
@@ -305,7 +305,7 @@ def test_estimate_tells_of_itself(volume: Volume) -> None:
     file = volume.make(b"file").number
     ranges = tuple((2 * i, 1, i) for i in range(3000))
     volume.do(StoreData(volume.segment(bytes(3000)), (FileData(file, ranges),)))
-    totals = [total.bytes for total in estimate(volume.state, ROOT, RS)]
+    totals = [total.bytes for total in estimate(volume.state, ROOT, RS, NONE)]
     assert totals == [1024, 2048, 3000]
 
 
@@ -329,9 +329,9 @@ def test_nothing_of_it_is_kept_between(volume: Volume) -> None:
     top = volume.make(b"top", DIRECTORY).number
     inode: Inode = volume.make(b"sub", DIRECTORY, top)
     volume.do(SetPolicy(top, RS))
-    pending = plan_policy_walk(volume.state, top, begin(top), 1).pending
+    pending = plan_policy_walk(volume.state, top, begin(top), 1, NONE).pending
     assert pending == ((inode.number, 0),)
     volume.do(RemoveDirectory(top, b"sub"))
     volume.do(RemoveDirectory(ROOT, b"top"))
-    assert plan_policy_walk(volume.state, top, pending, 10).pending == ()
+    assert plan_policy_walk(volume.state, top, pending, 10, NONE).pending == ()
     assert SegmentId(0) not in volume.written

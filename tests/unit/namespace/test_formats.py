@@ -233,7 +233,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "P": (PolicyRecord(LogIndex(9), RS, COPIES), records.POLICY),  # type: ignore[dict-item]
     "K": (BRICK, records.BRICK),  # type: ignore[dict-item]
     "J": (CONVERSION, records.CONVERSION),  # type: ignore[dict-item]
-    "j": (ArrivalRecord(LogIndex(9), FILE, PARENT, 5), records.ARRIVAL),  # type: ignore[dict-item]
+    "j": (ArrivalRecord(LogIndex(9), FILE, PARENT, 5, (RS, None)), records.ARRIVAL),  # type: ignore[dict-item]
     "C": (ScrubRecord(LogIndex(9), 5, SEGMENT.id, 0, 7, 300, 1), records.SCRUB),  # type: ignore[dict-item]
     "M": (SessionRecord(LogIndex(9), "/mnt", 5, RequestNumber(4)), records.SESSION),  # type: ignore[dict-item]
     "M-daemon": (SessionRecord(LogIndex(9), "d", 5, RequestNumber(4), NodeId(2), daemon=True), records.SESSION),  # type: ignore[dict-item]

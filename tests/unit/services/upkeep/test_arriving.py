@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
-from dwd.namespace.commands import Command, PutConversion, Relocate, Rename, SetProtection, Unlink
+from dwd.namespace.commands import Command, Link, PutConversion, Relocate, Rename, SetProtection, Unlink
 from dwd.namespace.locating import resolve
 from dwd.wire.reports_protection import WhereReport
 from dwd.wire.verbs_protection import WhereRequest
@@ -161,3 +161,46 @@ async def test_nothing_is_weakened_on_the_way(office: Office, name: str) -> None
     await converted(office)
     assert await modes(office, "/safe") == {("Replica3", "Replica3")}
     assert office.plant.repacker.segments_written == written
+
+
+def link(office: Office, path: str, into: str) -> None:
+    """As ln does; the new name is l."""
+    office.plant.do(Link(number(office, path), number(office, into), b"l"))
+
+
+async def test_no_policy_weakens_a_file_with_another_name(office: Office) -> None:
+    """A dry run knows that. What is set on the file itself counts."""
+    await office.plant.write(office.plant.make(b"f", number(office, "/safe")))
+    link(office, "/safe/f", "/scratch")
+    estimate = (await protect(office, "/scratch", "None", dry_run=True)).estimate
+    assert estimate is not None
+    assert (estimate.to_rewrite, estimate.stored_after) == (0, estimate.stored_before)
+    for mode in ("None", "default"):
+        await protect(office, "/scratch", mode)
+        await converted(office)
+        assert await modes(office, "/safe/f") == {("Replica3", "Replica3")}
+    await protect(office, "/safe/f", "None")
+    await converted(office)
+    assert await modes(office, "/safe/f") == {("None", "None")}
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_no_move_weakens_a_file_with_another_name(office: Office, *, is_removed: bool) -> None:
+    """However far that name goes, and if it is gone in the end."""
+    await office.plant.write(office.plant.make(b"f", number(office, "/safe")))
+    link(office, "/safe/f", "/safe")
+    move(office, "/safe/l", "/scratch")
+    move(office, "/scratch/l", "/")
+    if is_removed:
+        office.plant.do(Unlink(ROOT, b"l"))
+    await converted(office)
+    assert await modes(office, "/safe/f") == {("Replica3", "Replica3")}
+    assert office.plant.repacker.segments_written == 0
+
+
+async def test_a_link_strengthens(office: Office) -> None:
+    """Some programs move a file by link and unlink."""
+    link(office, "/scratch/a", "/safe")
+    office.plant.do(Unlink(number(office, "/scratch"), b"a"))
+    await converted(office)
+    assert await modes(office, "/safe/l") == {("Replica3", "Replica3")}
