@@ -1,7 +1,8 @@
 """Which protection a file has: set on a directory or file itself, and handed down by copy to what is made in it.
 
-A row of table P says that it was set right there; such an inode's own value is the row's, and what stands above it
-does not reach it. Everything else has a copy, which a conversion changes inode by inode (dwd.namespace.converting).
+A row of table P with a protection says that it was set right there; such an inode's own value is the row's, and what
+stands above it does not reach it. Everything else has a copy, which a conversion changes inode by inode
+(dwd.namespace.converting).
 A file that moves to another directory has that directory's from then on. Its bytes follow, and so does a directory
 that moves, with all that is in it (dwd.namespace.arrivals). A file with several names does not know where the others
 are: it is given what is stronger, and never what is weaker.
@@ -39,7 +40,9 @@ def set_policy(state: State, op: SetPolicy) -> Done:
     _check(op.protection)
     own = _own(state, inode)
     if op.protection is None:
-        if own is not None:
+        if own is not None and inode.is_directory and not op.reverts:
+            state.put_policy(inode.number, PolicyRecord(state.index, None, own.protection))
+        elif own is not None:
             state.delete(keys.policy(inode.number))
         return Done((_changed(state, inode, _inherited(state, inode)),))
     if own is None or own.protection != op.protection or op.reverts:
@@ -68,7 +71,8 @@ def _check(protection: Protection | None) -> None:
 
 def _own(state: State, inode: Inode) -> PolicyRecord | None:
     """A row of table P is not looked for where there can be none."""
-    return None if inode.protection is None else state.policy(inode.number)
+    row = None if inode.protection is None else state.policy(inode.number)
+    return None if row is None or row.protection is None else row
 
 
 def has_own(state: State, inode: Inode) -> bool:
@@ -141,8 +145,11 @@ def on_link(state: State, linked: Inode, parent: Inode) -> None:
 
 
 def forget(state: State, inode: Inode) -> None:
-    """An inode lost its last name: nobody can ask for its policy any more. Its value stays, for it may be open."""
-    if has_own(state, inode):
+    """An inode lost its last name: nobody can ask for its policy any more. Its value stays, for it may be open.
+
+    Only of a directory a former policy is remembered, so that the unlink of a plain file looks for no row.
+    """
+    if (inode.is_directory or inode.protection is not None) and state.policy(inode.number) is not None:
         state.delete(keys.policy(inode.number))
     state.drop_conversion(inode.number)
 

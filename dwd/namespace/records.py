@@ -174,7 +174,7 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table P: a protection that was set on this inode itself, and not handed down to it."""
 
     changed: LogIndex
-    protection: Protection
+    protection: Protection | None  # None: it was taken away from a directory, and the row only remembers it
     previous: Protection | None = None  # what was set on it before; None: nothing; as now: it was reverted
 
 

@@ -208,7 +208,7 @@ def _policies(state: State, result: Survey) -> Iterator[None]:
         subject = f"policy of inode {number}"
         if inode is None or inode.links == 0:
             result.found("dangling-policy", subject, "there is no such file or directory")
-        elif inode.protection != policy.protection:
+        elif policy.protection not in {None, inode.protection}:
             result.found("wrong-policy", subject, f"says {policy.protection}, the inode says {inode.protection}")
         yield
 

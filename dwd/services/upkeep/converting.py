@@ -134,9 +134,9 @@ class Converter:
             NothingToDo: there is none, or it was done before.
             NamespaceRefusal: it is gone.
         """
-        record = self._metadata.state.conversion(number) or self._metadata.state.policy(number)
+        record = self._metadata.state.policy(number) or self._metadata.state.conversion(number)
         if record is None:
-            raise NothingToDo("no protection was set there, so there is none to go back from")
+            raise NothingToDo("no protection was set there that is still known: set the mode that it is to have")
         if record.previous == record.protection:
             raise NothingToDo(f"it has {_named(record.protection)} as before already: set the mode that it is to have")
         await self._set(SetPolicy(number, record.previous, reverts=True), inherited)

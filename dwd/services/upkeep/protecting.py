@@ -197,7 +197,7 @@ class Protecting:
         return ProtectReport(
             path=place.path,
             protection=wanted.name,
-            policy=None if row is None else row.protection.name,
+            policy=None if row is None or row.protection is None else row.protection.name,
             previous=None if previous is None else previous.name,
             now=self.now(wanted).name,
             dry_run=dry_run,

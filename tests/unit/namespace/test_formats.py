@@ -231,6 +231,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "I-protected": (PROTECTED, records.INODE),  # type: ignore[dict-item]
     "S-fallback": (FALLBACK, records.SEGMENT),  # type: ignore[dict-item]
     "P": (PolicyRecord(LogIndex(9), RS, COPIES), records.POLICY),  # type: ignore[dict-item]
+    "P-former": (PolicyRecord(LogIndex(9), None, COPIES), records.POLICY),  # type: ignore[dict-item]
     "K": (BRICK, records.BRICK),  # type: ignore[dict-item]
     "J": (CONVERSION, records.CONVERSION),  # type: ignore[dict-item]
     "j": (ArrivalRecord(LogIndex(9), FILE, PARENT, 5, (RS, None)), records.ARRIVAL),  # type: ignore[dict-item]

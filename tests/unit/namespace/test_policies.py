@@ -20,8 +20,9 @@ from dwd.namespace.commands import (
     SetProtection,
     Unlink,
 )
-from dwd.namespace.records import ConversionState
+from dwd.namespace.records import ConversionState, PolicyRecord
 from dwd.namespace.state import State
+from dwd.namespace.survey import survey
 from tests.unit.namespace.volume import DIRECTORY, LINK, MIRROR, NONE, RS, Volume
 
 RUNNING, PAUSED = ConversionState.RUNNING, ConversionState.PAUSED
@@ -80,7 +81,7 @@ def test_policy_taken_away(volume: Volume) -> None:
     for number, after in ((sub, RS), (file, MIRROR), (ROOT, None)):
         volume.do(SetPolicy(number, MIRROR))
         volume.do(SetPolicy(number, None))
-        assert volume.state.policy(number) is None
+        assert not policies.has_own(volume.state, volume.inode(number))
         assert protection(volume, number) == after
     volume.do(SetProtection(file, RS))
     assert protection(volume, file) == RS
@@ -267,3 +268,16 @@ def test_only_a_move_to_another_protection_leaves_a_row(volume: Volume) -> None:
     assert (first.parent, second.parent) == (top, ROOT)
     volume.do(DropConversion(file, second.changed))
     assert arrivals.waiting(volume.state, ROOT, 9) == []
+
+
+def test_what_a_directory_had_is_forgotten_with_it(volume: Volume) -> None:
+    """Until then the row is no policy."""
+    top = protected(volume, b"top", RS)
+    volume.do(SetPolicy(top, None))
+    assert volume.state.policy(top) == PolicyRecord(volume.state.index, None, RS)
+    volume.do(SetProtection(top, MIRROR))
+    assert protection(volume, top) == MIRROR
+    assert survey(volume.state, lambda _: None).defects == []
+    volume.do(SetProtection(top, None))
+    volume.do(RemoveDirectory(ROOT, b"top"))
+    assert list(volume.state.policies()) == []

@@ -50,4 +50,4 @@ def test_what_differs_from_before() -> None:
     } == {*("V", "V-levels", "I", "I-protected", "I-level")}
     assert differing("records_v1.5.txt", "records_v1.6.txt") == {"w", "H", "R", "R-limited"}
     assert differing("records_v1.6.txt", "records_v1.7.txt") == {"R", "R-limited"}
-    assert differing("records_v1.7.txt", "records_v1.8.txt") == {"j"}
+    assert differing("records_v1.7.txt", "records_v1.8.txt") == {"j", "P-former"}

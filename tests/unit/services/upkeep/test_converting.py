@@ -9,6 +9,7 @@ from dwd.model.errors import NamespaceRefusal, NoSpace
 from dwd.model.ids import InodeNumber
 from dwd.model.protection import Protection
 from dwd.namespace.commands import Command, Relocate, SetAttributes, SetProtection
+from dwd.namespace.policies import has_own
 from dwd.namespace.records import ConversionState
 from dwd.services.upkeep.converting import ConversionStatus
 from tests.unit.services.plant import DIRECTORY, Plant, until
@@ -84,7 +85,7 @@ async def test_a_conversion_can_be_taken_back(tmp_path: Path) -> None:
     await plant.converter.start(top, None)
     await _convert(plant)
     assert {p for number in inside for p in _protections(plant, number)} == {Protection(4, 2)}
-    assert plant.state.policy(top) is None
+    assert not has_own(plant.state, plant.state.inode(top))
     await plant.check_whole()
 
 

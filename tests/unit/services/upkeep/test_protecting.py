@@ -134,7 +134,7 @@ async def test_default_takes_a_policy_away(office: Office) -> None:
     report = await protect(office, "/top/file", "default")
     assert (report.policy, report.protection) == (None, "Replica3")
     report = await protect(office, "/top", "INHERIT")
-    assert (report.policy, report.protection, report.previous) == (None, "4+2", None)
+    assert (report.policy, report.protection, report.previous) == (None, "4+2", "Replica3")
     await converted(office)
     assert protections(office) == {"4+2"}
 
@@ -199,3 +199,14 @@ async def test_the_path_of_a_conversion_is_searched_once(office: Office) -> None
         assert search.call_count == 1
     office.plant.do(Rename(ROOT, b"top", ROOT, b"moved"))
     assert office.protecting.conversions()[0].path == "/moved"
+
+
+async def test_a_policy_that_was_taken_away_can_be_brought_back(office: Office) -> None:
+    """Also when the conversion is over, and when it was said twice."""
+    for mode in ("Replica2", "default", "default"):
+        await protect(office, "/top", mode)
+        await converted(office)
+    assert (await protect(office, "/top")).previous == "Replica2"
+    assert (await protect(office, "/top", revert=True)).policy == "Replica2"
+    await converted(office)
+    assert protections(office) == {"Replica2"}
