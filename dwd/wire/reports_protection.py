@@ -31,6 +31,7 @@ class ProtectReport(Report, frozen=True, kw_only=True):
     dry_run: bool
     conversion: ConversionProgress | None
     estimate: ConversionEstimate | None  # of a dry run
+    warning: str = ""  # of a dry run: why the conversion would not come to its end
 
 
 class SegmentPlace(msgspec.Struct, frozen=True, kw_only=True):

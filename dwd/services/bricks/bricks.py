@@ -83,7 +83,7 @@ class Bricks:
 
     def __init__(self, level: Level = Level.BRICK, here: NodeId = FIRST_NODE) -> None:
         """`level`: of the failure domains that the shards of a segment are spread over; `here`: this node."""
-        self._level = level
+        self.level = level
         self._here = here
         self._places: dict[BrickId, _Place] = {}
         self._online: dict[BrickId, Brick] = {}
@@ -97,7 +97,7 @@ class Bricks:
 
     def spread_over(self, level: Level) -> None:
         """From now on shards of a segment are kept apart at this level."""
-        self._level = level
+        self.level = level
         self._announce()
 
     def attach(self, brick: Brick, record: BrickRecord, reopen: Callable[[], Brick]) -> None:
@@ -171,7 +171,7 @@ class Bricks:
 
     def domain(self, number: BrickId) -> str:
         """The failure domain of a brick that is known."""
-        return parse_domain(self._places[number].record.domain).at(self._level, number)
+        return parse_domain(self._places[number].record.domain).at(self.level, number)
 
     def stand_at(self, node: NodeId, place: Domain) -> None:
         """From now on distances are as seen from this node, which stands there."""

@@ -15,13 +15,14 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection, check_fits, parse_protection
 from dwd.model.shown import shown_name
-from dwd.model.topology import Standing
+from dwd.model.topology import Standing, parse_domain
 from dwd.model.units import NS_PER_S
 from dwd.namespace.converting import Estimate, estimate, reaches
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.policies import effective
 from dwd.namespace.records import ConversionState
 from dwd.namespace.state import State
+from dwd.placement.capacity import capacity
 from dwd.placement.rendezvous import Chooser
 from dwd.services.metadata.snapshots import Beat, ShowProgress, Snapshots
 from dwd.services.timing.finishing import finishing
@@ -97,6 +98,20 @@ class Protecting:
             previous=report.policy,
             now=self.now(target).name,
             estimate=counted,
+            warning=self._lack_of_room(found.stored_after - found.stored_before, target),
+        )
+
+    def _lack_of_room(self, growth: int, target: Protection) -> str:
+        """Old segments go as new ones come, so only what it takes more has to be free."""
+        bricks = self.register.bricks
+        rooms = bricks.rooms()
+        takers = [rooms[one.brick] for one in bricks.writable() if one.brick in rooms]
+        room = round(capacity(takers, target).free * target.overhead)
+        if growth <= room:
+            return ""
+        return (
+            f"it takes {growth} bytes more on the bricks, which have room for {room}: the volume would be full before "
+            "all is converted; add bricks, delete files, or choose another mode"
         )
 
     async def pause(self, path: str) -> ProtectReport:
@@ -170,7 +185,7 @@ class Protecting:
             return None
         wanted = parse_protection(mode)
         serving = [record for record in self.register.present() if record.standing is Standing.ACTIVE]
-        domains = len({record.domain for record in serving})
+        domains = len({parse_domain(record.domain).at(self.register.bricks.level, record.id) for record in serving})
         check_fits(wanted, len(serving), domains if domains > 1 else None)
         return wanted
 

@@ -6,13 +6,17 @@ from unittest import mock
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, Refusal
 from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
+from dwd.model.topology import Level, Standing
+from dwd.model.units import MIB
 from dwd.namespace.commands import Rename
 from dwd.namespace.locating import paths
+from dwd.ports import BrickSpace
+from dwd.services.metadata.record_changing import put
 from dwd.wire.reports_protection import ProtectReport
 from dwd.wire.verbs_protection import ProtectRequest
 from tests.unit.services.office import Office
@@ -210,3 +214,32 @@ async def test_a_policy_that_was_taken_away_can_be_brought_back(office: Office) 
     assert (await protect(office, "/top", revert=True)).policy == "Replica2"
     await converted(office)
     assert protections(office) == {"Replica2"}
+
+
+async def test_a_dry_run_says_when_there_is_no_room(office: Office) -> None:
+    """Only of what takes more than before."""
+    rooms = dict.fromkeys(office.plant.bricks.records(), BrickSpace(total=96 * MIB, free=90 * MIB, device=1))
+    with mock.patch.object(office.plant.bricks, "rooms", return_value=rooms):
+        assert (await protect(office, "/top", "Replica3", dry_run=True)).warning == ""
+        rooms |= dict.fromkeys(rooms, BrickSpace(total=96 * MIB, free=6 * MIB, device=1))
+        warning = (await protect(office, "/top", "Replica3", dry_run=True)).warning
+        assert warning.startswith(f"it takes {LENGTH * 3 // 2} bytes more on the bricks, which have room for 0: ")
+        assert (await protect(office, "/top", "None", dry_run=True)).warning == ""
+
+
+async def test_failure_domains_are_those_of_the_volume(office: Office) -> None:
+    """Six nodes in two racks hold 4+2, unless it is to survive a rack; two nodes do, if only bricks are to fail."""
+
+    def spread(level: Level, nodes: int) -> None:
+        office.plant.bricks.spread_over(level)
+        for record in list(office.plant.state.bricks()):
+            office.plant.do(put(replace(record, domain=f"here/rack{record.id % 2}/node{record.id % nodes}")))
+        for record in office.plant.state.bricks():
+            office.plant.bricks.update(record)
+
+    spread(Level.RACK, 6)
+    with pytest.raises(BadConfig, match="needs 3 failure domains, and there are 2"):
+        await protect(office, "/top", "4+2")
+    for level, nodes in ((Level.NODE, 6), (Level.BRICK, 2)):
+        spread(level, nodes)
+        assert (await protect(office, "/top", "4+2")).now == "4+2"
