@@ -58,7 +58,9 @@ def resolve(state: State, path: bytes) -> Inode:
         name = waiting.popleft()
         if name in {b"", b"."}:
             continue
-        found = state.inode(state.directory(here.number).parent) if name == b".." else lookup(state, here.number, name)
+        if not here.is_directory:
+            raise NamespaceRefusal(errno.ENOTDIR, f"{_shown(path)}: what stands before {_shown(name)} is no directory")
+        found = state.inode(here.parent) if name == b".." else lookup(state, here.number, name)
         if found is None:
             raise NamespaceRefusal(errno.ENOENT, f"{_shown(path)}: the volume has no such file or directory")
         if not (found.is_symlink and any(waiting)):
@@ -68,7 +70,8 @@ def resolve(state: State, path: bytes) -> Inode:
         if followed > _LINKS_FOLLOWED_MAX:
             raise NamespaceRefusal(errno.ELOOP, f"{_shown(path)}: too many links on the way")
         if found.target.startswith(b"/"):
-            raise NamespaceRefusal(errno.EXDEV, f"{_shown(name)} is a link to {_shown(found.target)}")
+            leaves = f"{_shown(name)} is a link to {_shown(found.target)}, which is not followed from here"
+            raise NamespaceRefusal(errno.EXDEV, f"{_shown(path)}: {leaves}")
         waiting.extendleft(reversed(found.target.split(b"/")))
     return here
 

@@ -29,7 +29,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "mount-failed": "See `dwfs.log` in the data folder, mend what it names, and mount again.",
         "mount-not-asked": "See `dwfs.log` in the data folder; a mount of another version is to be mounted anew.",
         "name-taken": "Choose another name; `dwd node ls` lists those that are taken.",
-        "namespace-refused": "Correct the path or the operation.",
+        "namespace-refused": "Correct the operation, or the path: one on a mount, or from the volume's root.",
         "no-space": "Remove files, or add room to the bricks.",
         "nodes-away": "Bring the nodes that are named back and up to date, or remove them: `dwd node ls`.",
         "not-a-member": "`dwd node ls` says who is a member; a removed node joins anew, with an empty folder.",

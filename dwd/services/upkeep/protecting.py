@@ -170,11 +170,8 @@ class Protecting:
 
     def _find(self, path: str) -> _Place:
         name = volume_path(path)
-        try:
-            inode = resolve(self._state, name)
-            above = resolve(self._state, name.rstrip(b"/").rpartition(b"/")[0] or b"/")
-        except NamespaceRefusal as refusal:
-            raise NamespaceRefusal(refusal.number, path) from refusal
+        inode = resolve(self._state, name)
+        above = resolve(self._state, name.rstrip(b"/").rpartition(b"/")[0] or b"/")
         if not (inode.is_directory or inode.is_regular):
             raise Refusal(f"{path} is neither a directory nor a file: it has no bytes to protect")
         return _Place(path, inode, None if inode.number == above.number else above.protection)

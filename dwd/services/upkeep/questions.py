@@ -9,7 +9,7 @@ from typing import Final, Literal
 
 import attrs
 
-from dwd.model.errors import NamespaceRefusal, Refusal, UnknownBrick
+from dwd.model.errors import Refusal, UnknownBrick
 from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
@@ -140,10 +140,7 @@ class Questions:
         """Where the bytes of a file are, or of everything in a directory. Raises NamespaceRefusal."""
         name = volume_path(path)
         found = _Gathered(self.register.absent(), self.healer.bad_shards(), limit, self.register.segments.protection)
-        try:
-            top = await self.snapshots.ask(lambda state, beat: gather(state, name, found, beat), show)
-        except NamespaceRefusal as refusal:
-            raise NamespaceRefusal(refusal.number, path) from refusal
+        top = await self.snapshots.ask(lambda state, beat: gather(state, name, found, beat), show)
         return WhereReport(
             path=path,
             kind=_kind(top),

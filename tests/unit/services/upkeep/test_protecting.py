@@ -17,8 +17,8 @@ from dwd.namespace.commands import Rename
 from dwd.namespace.locating import paths
 from dwd.ports import BrickSpace
 from dwd.services.metadata.record_changing import put
-from dwd.wire.reports_protection import ProtectReport
-from dwd.wire.verbs_protection import ProtectRequest
+from dwd.wire.reports_protection import ProtectReport, WhereReport
+from dwd.wire.verbs_protection import ProtectRequest, WhereRequest
 from tests.unit.services.office import Office
 from tests.unit.services.plant import DIRECTORY, LENGTH
 
@@ -243,3 +243,15 @@ async def test_failure_domains_are_those_of_the_volume(office: Office) -> None:
     for level, nodes in ((Level.NODE, 6), (Level.BRICK, 2)):
         spread(level, nodes)
         assert (await protect(office, "/top", "4+2")).now == "4+2"
+
+
+@pytest.mark.parametrize(
+    ("path", "why"),
+    [("/nope", "ENOENT '/nope': the volume has no such"), ("/top/file/x", "ENOTDIR '/top/file/x': what stands before")],
+)
+async def test_a_wrong_path_is_told_in_words(office: Office, path: str, why: str) -> None:
+    """By protect, and by where."""
+    with pytest.raises(NamespaceRefusal, match=why):
+        await protect(office, path)
+    with pytest.raises(NamespaceRefusal, match=why):
+        await office.ask(WhereReport, "where", WhereRequest(path=path))
