@@ -52,6 +52,25 @@ def test_a_policy_is_set_converted_and_reverted(volume: Volume) -> None:
     volume.assert_sound()
 
 
+def test_what_is_moved_under_a_policy_gets_it(volume: Volume) -> None:
+    """A directory with all in it, and a file, by renames of a mount that changes names ahead of its daemon."""
+    safe, project = volume.path / "safe", volume.path / "project"
+    safe.mkdir()
+    project.mkdir()
+    volume.ask("protect", str(safe), "Replica3")
+    content = os.urandom(1 << 20)
+    for path in (project / "file", volume.path / "alone"):
+        with path.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+    project.rename(safe / "project")
+    (volume.path / "alone").rename(safe / "alone")
+    wait_until(lambda: _used(volume, safe)["used"] >= 6 * len(content), "both have three copies")
+    assert (safe / "project/file").read_bytes() == (safe / "alone").read_bytes() == content
+    volume.assert_sound()
+
+
 def test_a_brick_is_added_another_drained_and_removed(volume: Volume) -> None:
     """Refused while it would cost protection; with a seventh brick the first is emptied, and goes."""
     files = make_files(volume.path, 10, 12)
