@@ -19,6 +19,7 @@ from dwd.adapters.token_file import read_token
 from dwd.adapters.unix_socket import open_listener, peer_of
 from dwd.adapters.wall_clock import SystemClock
 from dwd.codec.memory import GIVE_BACK_S, give_back_freed_memory, keep_freed_memory
+from dwd.codec.volume_identity import VolumeIdentity
 from dwd.config import NOWHERE, ServeOptions
 from dwd.connecting import Node
 from dwd.gateways.admin import AdminGateway
@@ -90,10 +91,9 @@ def offline_fsck(options: ServeOptions, request: verbs.FsckRequest, show: Callab
         raise _single(group) from group
 
 
-def read_identity(data: Path) -> str | None:
-    """The volume in a data folder, in hex; None if it holds none. Raises Fault, Refusal."""
-    identity = data_folder.read_identity(data) if data.is_dir() else None
-    return None if identity is None else identity.volume.hex()
+def read_identity(data: Path) -> VolumeIdentity | None:
+    """The volume in a data folder; None if it holds none. Raises Fault, Refusal."""
+    return data_folder.read_identity(data) if data.is_dir() else None
 
 
 def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:

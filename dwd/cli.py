@@ -33,6 +33,7 @@ from dwd.gateways.terminal import (
 )
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.shown import read_name, shown_name
+from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.printing import BUG, FAULT, end_with_bug, failure_json, run_command, written
 from dwd.wire.admin import ADMIN_PROTOCOL, Failed, Progress, failed
 from dwd.wire.reports import ConfigReport, Report, StartReport, StatusReport, StopReport, VersionReport
@@ -192,6 +193,8 @@ def build_parser() -> Parser:
         "--brick", action="append", metavar="DIR", help="of a new volume: a brick; give it once for each"
     )
     serve.add_argument("--protection", metavar="P", help="of a new volume: None, Replica2, Replica3, 4+2, ...")
+    serve.add_argument("--tier", metavar="T", help=f"of a new volume: {', '.join(Tier)}")
+    serve.add_argument("--availability", metavar="A", help=f"of a new volume: {', '.join(Availability)}")
     serve.add_argument(
         "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, also of one device"
     )
@@ -214,6 +217,8 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
         bricks=parsed.bricks,
         brick_paths=tuple(map(Path, parsed.brick or ())),
         protection=parsed.protection,
+        tier=parse_tier(parsed.tier) if parsed.tier else None,
+        availability=parse_availability(parsed.availability) if parsed.availability else None,
         metadata_mirrors=parsed.metadata_mirrors,
         existing=parsed.existing,
         metrics_listen=parsed.metrics_listen,
@@ -221,7 +226,7 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
     )
     options = with_config(given)  # refused here, before anything is made
     if parsed.background:
-        started = _serve_in_background(options)
+        started = _serve_in_background(attrs.evolve(given, data=options.data))
         if isinstance(started, StartReport) and not as_json:
             with suppress(OSError):  # it serves all the same
                 print_warnings(console(stderr=True), started.problems)
@@ -232,6 +237,7 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
 
 
 def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
+    """Of what the command line said alone: the daemon reads the settings file itself, as one in the foreground does."""
     daemon = start_background(options.data, _arguments(options))
     deadline = time.monotonic() + _START_S_MAX
     while time.monotonic() < deadline:
@@ -265,18 +271,10 @@ def _serving(data: Path, pid: int) -> StatusReport | None:
 def _arguments(options: ServeOptions) -> list[str]:
     """What says the same on a command line."""
     arguments = ["--data", str(options.data)]
-    if options.bricks is not None:
-        arguments += ["--bricks", str(options.bricks)]
     for path in options.brick_paths:
-        arguments += ["--brick", str(path)]
-    if options.protection is not None:
-        arguments += ["--protection", options.protection]
-    if options.metadata_mirrors is not None:
-        arguments += ["--metadata-mirrors", str(options.metadata_mirrors)]
-    if options.metrics_listen is not None:
-        arguments += ["--metrics-listen", options.metrics_listen]
-    if options.log_format is not None:
-        arguments += ["--log-format", options.log_format]
+        arguments += ["--brick", str(path.absolute())]
+    for name, text in attrs.evolve(options, brick_paths=()).settings().items():
+        arguments += [f"--{name.replace('_', '-')}", text]
     return [*arguments, "--existing"] if options.existing else arguments
 
 
@@ -336,13 +334,14 @@ def _config_check(invocation: Invocation) -> Report | Failed:
     from dwd.app import read_identity  # noqa: PLC0415 - see _serve
 
     options = with_config(ServeOptions(invocation.data))
-    file = options.data / CONFIG_NAME
+    file, identity = options.data / CONFIG_NAME, read_identity(options.data)
     return ConfigReport(
         data=shown_name(os.fsencode(options.data)),
         file=shown_name(os.fsencode(file)),
         file_present=file.exists(),
         settings=options.settings(),
-        volume=read_identity(options.data),
+        volume=None if identity is None else identity.volume.hex(),
+        warning="" if identity is None else options.unmet(identity.protection),
     )
 
 
@@ -351,7 +350,11 @@ def _init(invocation: Invocation) -> Report | Failed:
 
     request = msgspec.convert(invocation.request, InitRequest)
     given = ServeOptions(
-        invocation.data, brick_paths=tuple(map(Path, request.brick)), protection=request.protection or None
+        invocation.data,
+        brick_paths=tuple(map(Path, request.brick)),
+        protection=request.protection or None,
+        tier=parse_tier(request.tier) if request.tier else None,
+        availability=parse_availability(request.availability) if request.availability else None,
     )
     return founding.init(with_config(given), request)
 

@@ -13,11 +13,12 @@ from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 import attrs
 import msgspec
 
+from dwd.adapters.durable_files import read_small, replace_file
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.cluster import parse_address
 from dwd.model.errors import BadConfig
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
-from dwd.model.protection import parse_protection
+from dwd.model.protection import Protection, parse_protection
 from dwd.model.region import LagTarget
 from dwd.model.shown import shown_name
 from dwd.model.snapshot_policy import SnapshotPolicy
@@ -144,6 +145,17 @@ class ServeOptions:
             metadata_mirrors=self.metadata_mirrors or None,
         )
 
+    def unmet(self, made: Protection) -> str:
+        """What to say if a protection or a tier is named that is not what the volume was made with; else nothing."""
+        wanted = self.policy.protection
+        if wanted == made or (self.protection is None and self.tier is None):
+            return ""
+        who = "the settings ask" if self.protection is not None else f"tier {self.tier} asks"
+        return (
+            f"{who} for {wanted.name}, but the volume was made with {made.name}, which stays its own: `dwd protect / "
+            f'{wanted.name}` converts its files; protection = "{made.name}" in {CONFIG_NAME} ends this warning'
+        )
+
 
 class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """What DATA/dwd.toml may say. Paths are relative to its folder."""
@@ -207,6 +219,24 @@ def read_config(data: Path) -> ConfigFile:
         return msgspec.toml.decode(raw, type=ConfigFile)
     except (*UNDECODABLE, ValueError) as error:  # a number of thousands of digits is a plain ValueError
         raise BadConfig(f"{path}: {error}") from error
+
+
+def keep_choices(options: ServeOptions) -> None:
+    """Put the tier and the availability of a new volume into its settings file: every later start is to heed them.
+
+    Raises:
+        BadConfig: the file cannot be read or written.
+    """
+    path, file = options.data / CONFIG_NAME, read_config(options.data)
+    instead = None if options.tier is None or options.protection is None else options.policy.protection.name
+    chosen = {"tier": options.tier, "availability": options.availability, "protection": instead}
+    lines = "".join(f'{key} = "{value}"\n' for key, value in chosen.items() if value and getattr(file, key) is None)
+    if not lines:
+        return
+    try:
+        replace_file(path, lines.encode() + (read_small(path) if path.exists() else b""))
+    except OSError as error:
+        raise BadConfig(f"{path}: the tier and the availability cannot be written there: {error.strerror}") from error
 
 
 def with_config(given: ServeOptions) -> ServeOptions:

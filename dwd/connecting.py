@@ -21,11 +21,10 @@ from dwd.adapters.unix_socket import peer_of
 from dwd.adapters.wall_clock import FileClock, SystemClock
 from dwd.beginning import Beginning
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.config import program_version
+from dwd.config import ServeOptions, program_version
 from dwd.gateways.mount_services import MountServices
 from dwd.model.ids import BrickId
 from dwd.model.region import LagTarget
-from dwd.model.tiers import Policy
 from dwd.model.topology import Level
 from dwd.namespace.state import State
 from dwd.ours import Ours
@@ -98,8 +97,7 @@ class Ground:
     here: Mapping[BrickId, BrickDirectory]  # open bricks
     bricks: Bricks
     opened: OpenMetadata
-    policy: Policy
-    level: Level | None  # how far apart shards are kept, if it was said
+    options: ServeOptions
     peering: Peering
     consensus: Consensus
     measure_s: float  # how often a mount tells what it counts
@@ -236,7 +234,7 @@ def _background(ground: Ground, serving: _Serving) -> _Background:
     damage = DamageReports(metadata.state, ground.part.leads, healer.damaged, ground.peering.tell_damage)
     segments.on_damage = damage.damaged
     refitter = Refitter(metadata, segments, repacker, pacer)
-    period_s = ground.policy.scrub_days * DAY_S
+    period_s = ground.options.policy.scrub_days * DAY_S
     return _Background(
         pacer=pacer,
         repacker=repacker,
@@ -326,7 +324,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, led: ClusterS
     beginning = Beginning(metadata, ground.places, bricks, ground.here, serving.mounts, serving.space, announce)
 
     async def begun() -> None:
-        if ground.level is None:
+        if ground.options.failure_domain is None:
             bricks.spread_over(Level.NODE)
         stand()
         await beginning.enter_cluster()
@@ -441,6 +439,8 @@ def _facts(ground: Ground) -> NodeFacts:
         started=trio.current_time(),
         wal_bytes=ground.folder.wal_bytes,
         metadata_symptoms=lambda: (*_mirror_symptoms(mirrors), *peering.symptoms()),
+        level=ground.options.policy.level,
+        unmet=ground.options.unmet(ground.identity.protection),
     )
 
 

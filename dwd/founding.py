@@ -25,7 +25,7 @@ from dwd.adapters.wall_clock import SystemClock
 from dwd.codec.join_token import JoinToken, decode_token
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
-from dwd.config import ServeOptions
+from dwd.config import ServeOptions, keep_choices
 from dwd.model.cluster import Address, Labels, check_node_name, parse_address
 from dwd.model.errors import BadConfig, NothingToDo, VolumeMismatch
 from dwd.model.ids import BrickId, brick_range
@@ -55,6 +55,7 @@ def init(options: ServeOptions, request: InitRequest) -> InitReport:
         )
     identity = _planned(options) if found is None else found.identity
     with _owned(data) as folder:
+        keep_choices(options)
         folder.put_identity(identity)
         cluster = ClusterFolder(data)
         if cluster.exists:

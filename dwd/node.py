@@ -22,7 +22,7 @@ from dwd.adapters.sqlite_store import SqliteStore
 from dwd.adapters.volume_making import check_same, make_bricks, open_bricks, plan_volume
 from dwd.adapters.wall_clock import BootClock, SystemClock
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.config import ServeOptions
+from dwd.config import ServeOptions, keep_choices
 from dwd.connecting import Ground, Node, connect
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import CorruptStore
@@ -56,7 +56,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
     async with AsyncExitStack() as stack:
         folder = DataFolder.open(options.data)
         stack.callback(folder.close)
-        found = find_volume(options.data, options.brick_paths) or _begun(folder, planned)
+        found = find_volume(options.data, options.brick_paths) or _begun(folder, planned, options)
         identity = found.identity
         if found.held is not None and options.strict:
             check_same(identity, folder, options.bricks, options.brick_paths, options.protection)
@@ -87,10 +87,11 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
             await node.consensus.flush()
 
 
-def _begun(folder: DataFolder, planned: VolumeIdentity | None) -> Found:
+def _begun(folder: DataFolder, planned: VolumeIdentity | None, options: ServeOptions) -> Found:
     """A new volume, in the making. Raises CorruptStore: the volume that was there has gone."""
     if planned is None:
         raise CorruptStore(f"{folder.path} held a volume a moment ago, and now it holds none")
+    keep_choices(options)
     folder.put_identity(planned)
     return Found(planned, None, None, planned)
 
@@ -123,7 +124,7 @@ async def _build(
     places = BrickPlaces(folder, identity, opened.mirrors.identity_changed)
     bricks = Bricks(level, identity.node)
     ground = Ground(
-        *(folder, places, here, bricks, opened, policy, options.failure_domain, peering, consensus),
+        *(folder, places, here, bricks, opened, options, peering, consensus),
         options.measure_s,
         Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
         options.lag_target,

@@ -21,6 +21,7 @@ from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.protection import parse_protection
 from dwd.model.shown import shown_error, shown_name
+from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.printing import FAULT, end_with_bug, failure_json, run_command, written
 from dwd.wire.admin import Failed
 from dwd.wire.remedies import REMEDIES
@@ -143,6 +144,8 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
         "--brick", type=Path, action="append", default=[], metavar="DIR", help="of a new volume: a brick; once for each"
     )
     mount.add_argument("--protection", metavar="P", help="of a new volume: None, Replica2, Replica3, 4+2, ... (4+2)")
+    mount.add_argument("--tier", metavar="T", help=f"of a new volume: {', '.join(Tier)}")
+    mount.add_argument("--availability", metavar="A", help=f"of a new volume: {', '.join(Availability)}")
     mount.add_argument(
         "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, also of one device"
     )
@@ -207,7 +210,15 @@ def _volume(parsed: argparse.Namespace) -> VolumeOptions:
     bricks = tuple(path.expanduser().resolve() for path in parsed.brick)
     if parsed.metadata_mirrors is not None and parsed.metadata_mirrors < 0:
         raise BadConfig(f"--metadata-mirrors {parsed.metadata_mirrors}: at least 0")
-    return VolumeOptions(data, parsed.bricks, bricks, parsed.protection, parsed.metadata_mirrors)
+    return VolumeOptions(
+        data,
+        parsed.bricks,
+        bricks,
+        parsed.protection,
+        parsed.metadata_mirrors,
+        tier=parse_tier(parsed.tier) if parsed.tier else None,
+        availability=parse_availability(parsed.availability) if parsed.availability else None,
+    )
 
 
 def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Path) -> list[str]:

@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 
 from dwd.model.errors import BadConfig
+from dwd.model.tiers import Availability, Tier
 
 TIMEOUT_DEFAULT_S: Final = 30.0
 _TIMEOUT_MAX_S: Final = 3600.0
@@ -59,6 +60,8 @@ class VolumeOptions:
     brick_paths: tuple[Path, ...] = ()
     protection: str | None = None
     metadata_mirrors: int | None = None
+    tier: Tier | None = None
+    availability: Availability | None = None
 
     def shape(self) -> list[str]:
         """All but the data folder, as the arguments of `dwfs mount` and of `dwd serve` say it."""
@@ -67,6 +70,10 @@ class VolumeOptions:
             arguments += ["--brick", str(path)]
         if self.protection is not None:
             arguments += ["--protection", self.protection]
+        if self.tier is not None:
+            arguments += ["--tier", self.tier]
+        if self.availability is not None:
+            arguments += ["--availability", self.availability]
         if self.metadata_mirrors is not None:
             arguments += ["--metadata-mirrors", str(self.metadata_mirrors)]
         return arguments

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, RealmId, RealmMode, RegionId
+from dwd.model.region import ROOT_REALM, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.namespace import keys, records
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.state import State
@@ -27,6 +27,12 @@ def is_witness(state: State) -> bool:
     """Whether this region votes and has no data."""
     record = find_region(state, state.volume.region)
     return record is not None and record.witness
+
+
+def has_copy_abroad(state: State) -> bool:
+    """Whether another region has the data, too."""
+    others = (one for one in regions(state) if one.id != state.volume.region)
+    return any(not one.witness and one.standing is not RegionStanding.REMOVED for one in others)
 
 
 def put_region(state: State, record: RegionRecord) -> None:

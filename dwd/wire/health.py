@@ -126,6 +126,14 @@ PROTECTION_FALLBACK: Final = _code(
     "PROTECTION_FALLBACK", Severity.WARNING, "what is written gets less protection than is wanted",
     "Bring bricks back, or `dwd brick add FOLDER`.",
 )  # fmt: skip
+FEW_DOMAINS: Final = _code(
+    "FEW_DOMAINS", Severity.WARNING, "the loss of a node, rack or region is to be survived, and is not",
+    "Add nodes (`dwd token create`) where they are missing, or lower `availability` in dwd.toml.",
+)  # fmt: skip
+SETTING_UNMET: Final = _code(
+    "SETTING_UNMET", Severity.WARNING, "the settings name a protection that the volume was not made with",
+    "`dwd protect / MODE` converts its files; then name its own `protection` in dwd.toml.",
+)  # fmt: skip
 SEGMENTS_LOST: Final = _code(
     "SEGMENTS_LOST", Severity.ERROR, "bytes of files cannot be read",
     "Bring the missing bricks back; `dwd fsck` and `dwd what-if lose` name the files.",
@@ -179,6 +187,7 @@ CODES: Final = MappingProxyType(
             *(ROTATION_WAITS, REGION_AWAY, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
+            *(FEW_DOMAINS, SETTING_UNMET),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, SCRUB_LATE, METRICS_UNSERVED),
         )
     }

@@ -188,6 +188,12 @@ class ConfigReport(Report, frozen=True, kw_only=True):
     file_present: bool
     settings: dict[str, str]  # only those that are set
     volume: str | None  # hex; None: the folder holds none yet
+    warning: str = ""  # what they ask for that this volume is not
+
+    @property
+    def clean(self) -> bool:
+        """Whether the volume is as the settings say."""
+        return not self.warning
 
 
 class VersionReport(Report, frozen=True, kw_only=True):

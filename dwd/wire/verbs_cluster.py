@@ -2,6 +2,7 @@
 
 from typing import Annotated, Final, Literal
 
+from dwd.model.tiers import Availability, Tier
 from dwd.wire.reports_cluster import (
     InitReport,
     JoinReport,
@@ -33,6 +34,8 @@ class InitRequest(Request, frozen=True, kw_only=True):
     rack: Annotated[str, option("the rack of the zone")] = "default"
     brick: Annotated[tuple[str, ...], option(_BRICK)] = ()
     protection: Annotated[str, option("None, Replica2, Replica3, 4+2, ...")] = ""
+    tier: Annotated[str, option(", ".join(Tier))] = ""
+    availability: Annotated[str, option(", ".join(Availability))] = ""
 
 
 class JoinCommand(Request, frozen=True, kw_only=True):

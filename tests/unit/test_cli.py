@@ -16,10 +16,13 @@ import trio
 
 from dwd import cli
 from dwd.adapters.unix_socket import open_listener, peer_of
+from dwd.codec.volume_identity import VolumeIdentity
 from dwd.config import ServeOptions
 from dwd.gateways.admin import AdminGateway, Served, ShowProgress, serve_verb
 from dwd.gateways.arguments import Usage, request_of
 from dwd.model.errors import BrickFault, DataBusy
+from dwd.model.ids import NodeId, VolumeId
+from dwd.model.protection import Protection
 from dwd.services.timing.patience import Patience
 from dwd.wire.admin import Progress
 from dwd.wire.reports import (
@@ -214,7 +217,8 @@ def test_version_with_and_without_a_daemon(tmp_path: Path, capsys: pytest.Captur
 def test_config_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     """It needs no daemon, names settings and volume, and refuses a wrong key by name."""
     (tmp_path / "dwd.toml").write_text("bricks = 6\n")
-    with application(monkeypatch, read_identity=lambda _data: "ab" * 16):
+    identity = VolumeIdentity(VolumeId(b"\xab" * 16), NodeId(1), 1, Protection(4, 2), (), made=True)
+    with application(monkeypatch, read_identity=lambda _data: identity):
         assert cli.main(["config", "check", "--data", str(tmp_path), "--json"]) == 0
         report = json.loads(capsys.readouterr().out)
         assert (report["settings"], report["volume"], report["file_present"]) == ({"bricks": "6"}, "ab" * 16, True)

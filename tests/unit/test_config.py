@@ -6,6 +6,8 @@ import pytest
 
 from dwd.config import ConfigFile, ServeOptions, default_data, read_config, with_config
 from dwd.model.errors import BadConfig
+from dwd.model.protection import Protection
+from dwd.model.tiers import Tier
 
 
 def test_without_a_file_the_command_line_counts(tmp_path: Path) -> None:
@@ -101,3 +103,10 @@ def test_where_metrics_may_be_served(tmp_path: Path, text: str, named: str) -> N
         with_config(ServeOptions(tmp_path))
     (tmp_path / "dwd.toml").write_text("metrics_listen = '0.0.0.0:9000'\nmetrics_token_file = 'token'\n")
     assert with_config(ServeOptions(tmp_path)).metrics_token_file == tmp_path / "token"
+
+
+def test_a_tier_is_not_had_by_naming_it_later(tmp_path: Path) -> None:
+    """Who names none has asked for nothing."""
+    made = Protection(1, 2)
+    assert ServeOptions(tmp_path).unmet(made) == ""
+    assert ServeOptions(tmp_path, tier=Tier.SMB).unmet(made).startswith("tier smb asks for 6+3, but the volume was")

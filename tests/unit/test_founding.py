@@ -14,10 +14,11 @@ from dwd.adapters.wall_clock import SystemClock
 from dwd.codec.join_token import JoinToken, encode_token
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.config import ServeOptions
+from dwd.config import ServeOptions, with_config
 from dwd.model.errors import BadConfig, BadToken, DataBusy, NothingToDo, Unreachable, VolumeMismatch
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.protection import Protection
+from dwd.model.tiers import Tier
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
 from dwd.wire.verbs_cluster import InitRequest, JoinCommand
 
@@ -234,3 +235,12 @@ def test_join_with_what_is_no_token(tmp_path: Path, cluster: FakeCluster) -> Non
     with pytest.raises(BadToken, match="used before"):
         founding.join(tmp_path / "data", [], cluster.command())
     assert read_identity(tmp_path / "data") is None
+
+
+def test_init_keeps_the_tier(tmp_path: Path) -> None:
+    """Beside what the settings file said, and with the protection that was chosen in the place of the tier's."""
+    (tmp_path / "dwd.toml").write_text("scrub_days = 3")
+    founding.init(with_config(ServeOptions(tmp_path, protection="replica2", tier=Tier.ENTERPRISE)), INIT)
+    later = with_config(ServeOptions(tmp_path))
+    assert later.settings() == {"tier": "enterprise", "protection": "Replica2", "scrub_days": "3"}
+    assert later.unmet(held(tmp_path).protection) == ""

@@ -19,7 +19,7 @@ from dwd.codec.volume_identity import BrickPlace, VolumeIdentity
 from dwd.model.errors import BadConfig, NamespaceRefusal, Overloaded, UnknownBrick
 from dwd.model.ids import BrickId, brick_range
 from dwd.model.shown import shown_name
-from dwd.model.topology import Standing
+from dwd.model.topology import Level, Standing, parse_domain
 from dwd.namespace.records import BrickRecord
 from dwd.placement.holdings import shard_bytes
 from dwd.ports import Brick
@@ -104,6 +104,11 @@ class BrickRegister:
     def present(self) -> list[BrickRecord]:
         """All that were not removed."""
         return [record for record in self.metadata.state.bricks() if record.standing is not Standing.REMOVED]
+
+    def domains(self, level: Level) -> int:
+        """In how many failure domains of a level the bricks in service stand, those that are merely away too."""
+        serving = (record for record in self.present() if record.standing is Standing.ACTIVE)
+        return len({parse_domain(record.domain).at(level, record.id) for record in serving})
 
     def absent(self) -> set[BrickId]:
         """Bricks that cannot be read now."""

@@ -15,7 +15,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection, check_fits, parse_protection
 from dwd.model.shown import shown_name
-from dwd.model.topology import Standing, parse_domain
+from dwd.model.topology import Level
 from dwd.model.units import NS_PER_S
 from dwd.namespace.converting import Estimate, estimate, reaches
 from dwd.namespace.locating import paths, resolve
@@ -181,9 +181,8 @@ class Protecting:
         if mode.strip().lower() in _INHERIT_WORDS:
             return None
         wanted = parse_protection(mode)
-        serving = [record for record in self.register.present() if record.standing is Standing.ACTIVE]
-        domains = len({parse_domain(record.domain).at(self.register.bricks.level, record.id) for record in serving})
-        check_fits(wanted, len(serving), domains if domains > 1 else None)
+        bricks, domains = self.register.domains(Level.BRICK), self.register.domains(self.register.bricks.level)
+        check_fits(wanted, bricks, domains if domains > 1 else None)
         return wanted
 
     def _converting(self, path: str) -> InodeNumber:

@@ -1,6 +1,6 @@
 """What the verbs answer, from the services' statistics. There is no second set of counters."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, Literal
 
 import attrs
@@ -9,8 +9,10 @@ import trio
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.ids import BrickId
 from dwd.model.shown import shown_text
+from dwd.model.topology import Level
 from dwd.model.units import NS_PER_S
 from dwd.namespace import keys
+from dwd.namespace.region_rows import has_copy_abroad
 from dwd.ports import DurableStore
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.mounts import Mounts
@@ -26,7 +28,14 @@ from dwd.services.upkeep.healing_tally import HealingStatus as HealerStatus
 from dwd.services.upkeep.protecting import Protecting
 from dwd.services.upkeep.repacker import Repacker
 from dwd.services.upkeep.scrub import ScrubStatus
-from dwd.services.watch.symptoms import brick_symptoms, conversion_symptoms, healing_symptoms, mode_symptoms
+from dwd.services.watch.symptoms import (
+    brick_symptoms,
+    conversion_symptoms,
+    domain_symptoms,
+    healing_symptoms,
+    mode_symptoms,
+)
+from dwd.wire import health
 from dwd.wire.health import Symptom
 from dwd.wire.reports import (
     BrickStatus,
@@ -56,6 +65,8 @@ class NodeFacts:
     started: float  # trio's clock
     wal_bytes: Callable[[], int]
     metadata_symptoms: Callable[[], tuple[Symptom, ...]]  # of its mirrors, and of the other nodes
+    level: Level  # what the settings say is to be survived
+    unmet: str  # what else they ask for in vain
 
 
 @attrs.define
@@ -132,9 +143,20 @@ class Administration:
             *self.facts.metadata_symptoms(),
             *brick_symptoms(seen),
             *(mode_symptoms(wanted, now, bricks.full()) if is_known else ()),
+            *self._settings_symptoms(),
             *healing_symptoms(self._healing()),
             *conversion_symptoms(self.protecting.conversions()),
         )
+
+    def _settings_symptoms(self) -> Iterator[Symptom]:
+        """What the settings ask for, and the volume has not."""
+        facts = self.facts
+        if facts.unmet:
+            yield Symptom(health.SETTING_UNMET, "settings", facts.unmet)
+        if facts.level is Level.BRICK or (facts.level is Level.REGION and has_copy_abroad(self.metadata.state)):
+            return
+        spread = self.register.bricks.level
+        yield from domain_symptoms(facts.identity.protection, facts.level, self.register.domains(facts.level), spread)
 
     def connected(self) -> tuple[MountStatus, ...]:
         """The mounts that are here."""

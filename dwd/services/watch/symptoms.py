@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from dwd.model.ids import BrickId
+from dwd.model.protection import Protection
+from dwd.model.topology import Level
 from dwd.services.files.space import Room
 from dwd.services.upkeep.scrub import ScrubStatus
 from dwd.wire import health
@@ -56,6 +58,22 @@ def mode_symptoms(wanted: str, now: str, full: Sequence[BrickId]) -> Iterator[Sy
     else:
         text = f"what is written gets {now}, for the bricks are too few for {wanted}: bring bricks back, or add some"
         yield Symptom(health.PROTECTION_FALLBACK, "volume", text)
+
+
+def domain_symptoms(protection: Protection, level: Level, domains: int, spread: Level) -> Iterator[Symptom]:
+    """The loss of one domain of a level is to be survived, and would not be. `spread`: what shards are kept apart by.
+
+    Where there are several, and shards are spread over them, a weaker mode makes up for too few: that is a fallback.
+    """
+    if not protection.m or (domains > 1 and spread is level):
+        return
+    text = f"the loss of a {level} is to be survived, and would not be: "
+    if domains < protection.least_domains:
+        there = "there is 1" if domains == 1 else f"there are {domains}"
+        text += f"{protection.name} needs {protection.least_domains} {level}s, and {there}; add some, or ask for less"
+    else:
+        text += f'shards are kept apart by {spread}; set failure_domain = "{level}" in dwd.toml of every node'
+    yield Symptom(health.FEW_DOMAINS, "volume", text)
 
 
 def healing_symptoms(healing: HealingStatus) -> Iterator[Symptom]:

@@ -3,8 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from dwd.model.protection import Protection
+from dwd.model.topology import Level
 from dwd.services.files.space import Room
-from dwd.services.watch.symptoms import brick_symptoms, healing_symptoms, room_symptoms
+from dwd.services.watch.symptoms import brick_symptoms, domain_symptoms, healing_symptoms, room_symptoms
 from dwd.wire.reports import BrickStatus, HealingStatus
 from dwd.wire.reports_overview import Forecast
 
@@ -60,3 +62,19 @@ def test_each_state_has_its_remedy() -> None:
     assert _text(state="suspected", evidence="slow").endswith("`dwd brick drain 2` empties it while it works")
     assert _text(state="other-volume").endswith("`dwd brick ls` says what is where")
     assert _text(state="online", standing="ejected").endswith("`dwd brick replace 2 FOLDER`")
+
+
+@pytest.mark.parametrize(
+    ("domains", "spread", "said"),
+    [
+        (1, Level.RACK, "4+2 needs 3 racks, and there is 1"),
+        (2, Level.NODE, "4+2 needs 3 racks, and there are 2"),
+        (3, Level.NODE, 'set failure_domain = "rack"'),
+        (2, Level.RACK, None),
+        (3, Level.RACK, None),
+    ],
+)
+def test_a_rack_whose_loss_would_not_be_survived(domains: int, spread: Level, said: str | None) -> None:
+    """What is missing is named; over two racks a weaker mode is written, which is another symptom."""
+    texts = [symptom.text for symptom in domain_symptoms(Protection(4, 2), Level.RACK, domains, spread)]
+    assert [said in text for text in texts] == [True] if said else not texts
