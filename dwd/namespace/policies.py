@@ -1,8 +1,11 @@
 """Which protection a file has: set on a directory or file itself, and handed down by copy to what is made in it.
 
-A row of table P says that it was set right there; such an inode's own value is the row's, and what stands above it
-does not reach it. Everything else has a copy, which a conversion changes inode by inode (dwd.namespace.converting).
-A file that moves to another directory has that directory's from then on; a directory takes along what it has.
+A row of table P with a protection says that it was set right there; such an inode's own value is the row's, and what
+stands above it does not reach it. Everything else has a copy, which a conversion changes inode by inode
+(dwd.namespace.converting).
+A file that moves to another directory has that directory's from then on. Its bytes follow, and so does a directory
+that moves, with all that is in it (dwd.namespace.arrivals). A file with several names does not know where the others
+are: it is given what is stronger, and never what is weaker.
 """
 
 import errno
@@ -13,7 +16,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import CONVERSIONS_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
-from dwd.namespace import keys
+from dwd.namespace import arrivals, keys
 from dwd.namespace.commands import DropConversion, PutConversion, SetPolicy, SetProtection
 from dwd.namespace.fences import check_seen
 from dwd.namespace.outcomes import Done
@@ -37,7 +40,9 @@ def set_policy(state: State, op: SetPolicy) -> Done:
     _check(op.protection)
     own = _own(state, inode)
     if op.protection is None:
-        if own is not None:
+        if own is not None and inode.is_directory and not op.reverts:
+            state.put_policy(inode.number, PolicyRecord(state.index, None, own.protection))
+        elif own is not None:
             state.delete(keys.policy(inode.number))
         return Done((_changed(state, inode, _inherited(state, inode)),))
     if own is None or own.protection != op.protection or op.reverts:
@@ -66,7 +71,8 @@ def _check(protection: Protection | None) -> None:
 
 def _own(state: State, inode: Inode) -> PolicyRecord | None:
     """A row of table P is not looked for where there can be none."""
-    return None if inode.protection is None else state.policy(inode.number)
+    row = None if inode.protection is None else state.policy(inode.number)
+    return None if row is None or row.protection is None else row
 
 
 def has_own(state: State, inode: Inode) -> bool:
@@ -80,9 +86,31 @@ def effective(state: State, number: InodeNumber, default: Protection) -> Protect
     return default if inode is None or inode.protection is None else inode.protection
 
 
+def ruling(state: State, number: InodeNumber) -> Protection | None:
+    """The nearest policy on or above a directory that has a name: what it has once all conversions are done."""
+    directory = state.inode(number)
+    while directory.number != ROOT and not has_own(state, directory):
+        directory = state.inode(directory.parent)
+    return directory.protection
+
+
 def strongest(protections: Iterable[Protection], default: Protection) -> Protection:
     """The one that survives most losses, and of those the one in the fewest pieces."""
-    return max(protections, key=lambda one: (one.m, -one.k), default=default)
+    return max(protections, key=_strength, default=default)
+
+
+def has_other_names(inode: Inode) -> bool:
+    """Whether it is a file that may be under several policies."""
+    return inode.links > 1 and inode.is_regular
+
+
+def is_weaker(one: Protection | None, other: Protection | None, default: Protection) -> bool:
+    """Whether `one` protects less; None is the volume's, `default`."""
+    return _strength(one or default) < _strength(other or default)
+
+
+def _strength(protection: Protection) -> tuple[int, int]:
+    return protection.m, -protection.k
 
 
 def _inherited(state: State, inode: Inode) -> Protection | None:
@@ -97,15 +125,31 @@ def _changed(state: State, inode: Inode, protection: Protection | None) -> Inode
 
 
 def on_arrival(state: State, moved: Inode, parent: Inode) -> Protection | None:
-    """What an inode has once it has moved into `parent`."""
-    if not moved.is_regular or moved.protection == parent.protection or has_own(state, moved):
+    """What an inode has once it has moved into `parent`; what is left to do for it is noted.
+
+    While there is a conversion, its value does not tell what its bytes have, or what is below it.
+    """
+    if moved.protection == parent.protection and not state.converting:
         return moved.protection
-    return parent.protection
+    if not (moved.is_regular or moved.is_directory) or has_own(state, moved):
+        return moved.protection
+    others = (moved.protection,) if has_other_names(moved) else ()
+    arrivals.note(state, moved.number, parent.number, *others)
+    return parent.protection if moved.is_regular else moved.protection
+
+
+def on_link(state: State, linked: Inode, parent: Inode) -> None:
+    """A file has got a name in `parent`, which may ask for more than it has."""
+    if linked.protection != parent.protection and linked.is_regular and not has_own(state, linked):
+        arrivals.note(state, linked.number, parent.number, parent.protection)
 
 
 def forget(state: State, inode: Inode) -> None:
-    """An inode lost its last name: nobody can ask for its policy any more. Its value stays, for it may be open."""
-    if has_own(state, inode):
+    """An inode lost its last name: nobody can ask for its policy any more. Its value stays, for it may be open.
+
+    Only of a directory a former policy is remembered, so that the unlink of a plain file looks for no row.
+    """
+    if (inode.is_directory or inode.protection is not None) and state.policy(inode.number) is not None:
         state.delete(keys.policy(inode.number))
     state.drop_conversion(inode.number)
 
@@ -125,7 +169,9 @@ def put_conversion(state: State, op: PutConversion) -> Done:
 
 
 def drop_conversion(state: State, op: DropConversion) -> Done:
-    """Forget one."""
+    """Forget one, or an arrival: no command makes both, so what was seen tells which."""
+    if arrivals.drop(state, op.number, op.seen):
+        return Done()
     known = state.conversion(op.number)
     if known is not None:
         check_seen(op.seen, known)

@@ -174,7 +174,7 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table P: a protection that was set on this inode itself, and not handed down to it."""
 
     changed: LogIndex
-    protection: Protection
+    protection: Protection | None  # None: it was taken away from a directory, and the row only remembers it
     previous: Protection | None = None  # what was set on it before; None: nothing; as now: it was reverted
 
 
@@ -208,6 +208,16 @@ class ConversionRecord(msgspec.Struct, frozen=True, array_like=True):
     previous: Protection | None  # the policy that stood there before: what revert goes back to; as now: it was reverted
     state: ConversionState
     started: int  # ns since 1970
+
+
+class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table j: a file or directory whose bytes may have another protection than the directory that it came into."""
+
+    changed: LogIndex
+    number: InodeNumber
+    parent: InodeNumber
+    time: int  # ns since 1970
+    others: tuple[Protection | None, ...] = ()  # that other names of the file ask for; None: the volume's
 
 
 class ScrubRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -325,6 +335,7 @@ AUTHORITY = Format(AuthorityRecord)
 POLICY = Format(PolicyRecord)
 BRICK = Format(BrickRecord)
 CONVERSION = Format(ConversionRecord)
+ARRIVAL = Format(ArrivalRecord)
 SCRUB = Format(ScrubRecord)
 REGION = Format(RegionRecord)
 REALM = Format(RealmRecord)

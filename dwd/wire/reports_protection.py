@@ -31,6 +31,7 @@ class ProtectReport(Report, frozen=True, kw_only=True):
     dry_run: bool
     conversion: ConversionProgress | None
     estimate: ConversionEstimate | None  # of a dry run
+    warning: str = ""  # of a dry run: why the conversion would not come to its end
 
 
 class SegmentPlace(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,7 +41,7 @@ class SegmentPlace(msgspec.Struct, frozen=True, kw_only=True):
     bytes: ByteCount
     extents: int
     protection: str
-    wanted: str  # as it was meant to be
+    wanted: str  # that the file is to have
     margin: int  # bricks that may still be lost; below 0 it cannot be read
     bricks: tuple[int, ...]  # by shard; 0: never placed
     missing: tuple[int, ...]  # shards whose bricks are not here

@@ -3,9 +3,11 @@
 Rules: a conversion is a record of the state, so a restart goes on with it: from the beginning, which finds what is done
 already and leaves it. Files are read and written meanwhile; what moved in, or was written at the old protection, is
 caught by another pass, until one finds nothing; what is being stored when a pass begins is named before it looks. One
-conversion at a time, within the budget of background work.
+conversion at a time, within the budget of background work. One that cannot read all of its bytes is not done: it says
+so, lets the others go first, and is tried again.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Final
@@ -16,14 +18,14 @@ import trio
 from dwd.model.errors import BrickFault, NoSpace, NothingToDo
 from dwd.model.ids import InodeNumber
 from dwd.model.protection import Protection
+from dwd.namespace import arrivals
 from dwd.namespace.commands import DropConversion, PutConversion, SetPolicy, SetProtection
 from dwd.namespace.converting import (
     ConversionStep,
     PolicyWalk,
-    Position,
     begin,
+    conversion_steps,
     estimate,
-    plan_conversion,
     plan_policy_walk,
 )
 from dwd.namespace.policies import effective
@@ -33,12 +35,16 @@ from dwd.namespace.store import Store
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record
 from dwd.services.segments.segments import Segments
+from dwd.services.upkeep.arriving import ARRIVALS_AT_ONCE, Arriving, unreadable
 from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.repacker import Repacker
 
 _WALK_INODES: Final = 256  # of one step
 _LOOK_S: Final = 60.0  # for conversions, when nobody said that there is one
 _RETRY_S: Final = 10.0  # after a full volume or bricks that failed
+_RETRY_S_MAX: Final = 600.0
+_REST_FACTOR: Final = 10  # times as long as it took to find that bytes cannot be read: that walks the whole tree
+_VAIN_PASSES: Final = 2  # in a row: what the first has left may merely have changed while it was copied
 _SETTLE_S: Final = 0.02  # between two looks whether what was being stored is named
 
 
@@ -60,8 +66,16 @@ class ConversionStatus:
     problem: str = ""  # why it waits
 
 
+@attrs.frozen
+class _Stuck:
+    """A conversion of which only what cannot be read is left."""
+
+    problem: str
+    retry_at: float  # trio's clock
+
+
 class Converter:
-    """One task; what is to be done is table J."""
+    """One task for table J, which says what is to be done, and one for what was moved."""
 
     def __init__(
         self,
@@ -79,6 +93,8 @@ class Converter:
         self._open_snapshot = open_snapshot
         self._wake = trio.Event()
         self._current: ConversionStatus | None = None
+        self._stuck: dict[ConversionRecord, _Stuck] = {}  # an operator's word makes another record: it is tried at once
+        self.arriving = Arriving(metadata, repacker, pacer, self._default, self._settle, self._tell)
 
     # What an operator asks for
 
@@ -118,9 +134,9 @@ class Converter:
             NothingToDo: there is none, or it was done before.
             NamespaceRefusal: it is gone.
         """
-        record = self._metadata.state.conversion(number) or self._metadata.state.policy(number)
+        record = self._metadata.state.policy(number) or self._metadata.state.conversion(number)
         if record is None:
-            raise NothingToDo("no protection was set there, so there is none to go back from")
+            raise NothingToDo("no protection was set there that is still known: set the mode that it is to have")
         if record.previous == record.protection:
             raise NothingToDo(f"it has {_named(record.protection)} as before already: set the mode that it is to have")
         await self._set(SetPolicy(number, record.previous, reverts=True), inherited)
@@ -136,7 +152,7 @@ class Converter:
             return PutConversion(number, record.protection, record.previous, state, record.changed)
 
         await change_record(self._metadata, decide)
-        self._wake.set()
+        self._tell()
 
     async def _put(
         self,
@@ -146,41 +162,75 @@ class Converter:
         state: ConversionState,
     ) -> None:
         await self._metadata.perform(PutConversion(number, protection, previous, state))
+        self._tell()
+
+    def _tell(self) -> None:
+        """Table J has changed."""
         self._wake.set()
 
     def status(self) -> tuple[ConversionStatus, ...]:
-        """An immutable snapshot: every conversion that is not done."""
-        current = self._current
-        return tuple(
-            attrs.evolve(current, state=record.state)
-            if current is not None and _is_same(current, record)
-            else _status(record)
-            for record in self._metadata.state.conversions()
-        )
+        """An immutable snapshot: every conversion that is not done, and one for each directory where arrivals wait."""
+        return (*map(self._status_of, self._metadata.state.conversions()), *self._arrived())
+
+    def _arrived(self) -> Iterator[ConversionStatus]:
+        """Of the first ones: there may be any number."""
+        state = self._metadata.state
+        came: defaultdict[InodeNumber, list[int]] = defaultdict(list)
+        for row in arrivals.waiting(state, InodeNumber(0), ARRIVALS_AT_ONCE):
+            came[row.parent].append(row.time)
+        for number, times in came.items():
+            directory = state.find_inode(number)
+            its = None if directory is None else directory.protection
+            status = ConversionStatus(number, its, its, ConversionState.RUNNING, min(times))
+            yield attrs.evolve(status, files_total=len(times), problem=self.arriving.problem)
+
+    def _status_of(self, record: ConversionRecord) -> ConversionStatus:
+        current, stuck = self._current, self._stuck.get(record)
+        status = current if current is not None and _is_same(current, record) else _status(record)
+        problem = status.problem or ("" if stuck is None else stuck.problem)
+        return attrs.evolve(status, state=record.state, problem=problem)
 
     # The work
 
     async def run(self) -> None:
         """Convert for ever."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.arriving.run)
+            await self._run()
+
+    async def _run(self) -> None:
         while True:
             self._wake = trio.Event()
-            for record in list(self._metadata.state.conversions()):
-                if record.state is ConversionState.RUNNING:
+            records = list(self._metadata.state.conversions())
+            self._stuck = {record: self._stuck[record] for record in records if record in self._stuck}
+            for record in records:
+                rests = record in self._stuck and trio.current_time() < self._stuck[record].retry_at
+                if record.state is ConversionState.RUNNING and not rests:
                     await self.convert(record)
-            with trio.move_on_after(_LOOK_S):
+            with trio.move_on_after(_RETRY_S if self._stuck else _LOOK_S):
                 await self._wake.wait()
 
     async def convert(self, record: ConversionRecord) -> None:
-        """Until it is done, paused, or another one."""
+        """Until it is done, paused, or another one; or until all that is left cannot be read."""
         self._current = _status(record)
         await self._count_totals(record)
-        found = True
-        while found:
+        vain, progressed = 0, trio.current_time()
+        while vain < _VAIN_PASSES:
             await self._settle()
             found = await self._pass(record)
             if not self._stands(record):
                 return
-        await change_record(self._metadata, lambda: self._ending(record))
+            if found:
+                self._stuck.pop(record, None)
+                vain, progressed = 0, trio.current_time()
+            elif self._current.left:
+                vain += 1
+            else:
+                await change_record(self._metadata, lambda: self._ending(record))
+                return
+        now = trio.current_time()
+        rest_s = min(_REST_FACTOR * (now - progressed), _RETRY_S_MAX)
+        self._stuck[record] = _Stuck(unreadable(self._current.left), now + rest_s)
 
     def _ending(self, record: ConversionRecord) -> DropConversion | None:
         """Unless it is another by now: an operator's word may stand in the log that is not applied here yet."""
@@ -217,7 +267,7 @@ class Converter:
         def count() -> tuple[int, int]:
             with self._open_snapshot() as store:
                 files = to_rewrite = 0
-                for total in estimate(State(store), record.number, wanted):
+                for total in estimate(State(store), record.number, wanted, self._default):
                     files, to_rewrite = total.files, total.to_rewrite
                 return files, to_rewrite
 
@@ -232,7 +282,7 @@ class Converter:
         found = False
         pending = begin(record.number)
         while pending and self._stands(record):
-            walk = plan_policy_walk(self._metadata.state, record.number, pending, _WALK_INODES)
+            walk = plan_policy_walk(self._metadata.state, record.number, pending, _WALK_INODES, self._default)
             found |= await self._hand_down(walk)
             found |= await self._rewrite(record, walk)
             self._note(files=len(walk.files))
@@ -252,21 +302,13 @@ class Converter:
     async def _rewrite(self, record: ConversionRecord, walk: PolicyWalk) -> bool:
         """The bytes of files; whether any were."""
         found = False
-        for step in self._steps(walk):
+        for step in conversion_steps(self._metadata.state, walk.files, self._default):
             if not self._stands(record):
                 return True
             if step.plan.moves:
                 found |= await self._perform(record, step)
             await trio.lowlevel.checkpoint()
         return found
-
-    def _steps(self, walk: PolicyWalk) -> Iterator[ConversionStep]:
-        """Each planned when the one before is done: over the state as it is then."""
-        at: Position | None = (0, 0)
-        while at is not None:
-            step = plan_conversion(self._metadata.state, walk.files, at, self._default)
-            yield step
-            at = step.following
 
     async def _perform(self, record: ConversionRecord, step: ConversionStep) -> bool:
         """Write a plan's bytes anew; False: nothing of it could be."""

@@ -15,13 +15,14 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection, check_fits, parse_protection
 from dwd.model.shown import shown_name
-from dwd.model.topology import Standing
+from dwd.model.topology import Level
 from dwd.model.units import NS_PER_S
-from dwd.namespace.converting import Estimate, estimate
+from dwd.namespace.converting import Estimate, estimate, reaches
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.policies import effective
 from dwd.namespace.records import ConversionState
 from dwd.namespace.state import State
+from dwd.placement.capacity import capacity
 from dwd.placement.rendezvous import Chooser
 from dwd.services.metadata.snapshots import Beat, ShowProgress, Snapshots
 from dwd.services.timing.finishing import finishing
@@ -79,7 +80,7 @@ class Protecting:
         place, wanted = self._find(path), self._parse(mode)
         target = wanted or place.inherited or self.default
         number = place.inode.number
-        found = await self.snapshots.ask(lambda state, beat: _estimate(state, number, target, beat), show)
+        found = await self.snapshots.ask(lambda state, beat: _estimate(state, number, target, self.default, beat), show)
         counted = ConversionEstimate(
             files=found.files,
             directories=found.directories,
@@ -97,6 +98,20 @@ class Protecting:
             previous=report.policy,
             now=self.now(target).name,
             estimate=counted,
+            warning=self._lack_of_room(found.stored_after - found.stored_before, target),
+        )
+
+    def _lack_of_room(self, growth: int, target: Protection) -> str:
+        """Old segments go as new ones come, so only what it takes more has to be free."""
+        bricks = self.register.bricks
+        rooms = bricks.rooms()
+        takers = [rooms[one.brick] for one in bricks.writable() if one.brick in rooms]
+        room = round(capacity(takers, target).free * target.overhead)
+        if growth <= room:
+            return ""
+        return (
+            f"it takes {growth} bytes more on the bricks, which have room for {room}: the volume would be full before "
+            "all is converted; add bricks, delete files, or choose another mode"
         )
 
     async def pause(self, path: str) -> ProtectReport:
@@ -155,11 +170,8 @@ class Protecting:
 
     def _find(self, path: str) -> _Place:
         name = volume_path(path)
-        try:
-            inode = resolve(self._state, name)
-            above = resolve(self._state, name.rstrip(b"/").rpartition(b"/")[0] or b"/")
-        except NamespaceRefusal as refusal:
-            raise NamespaceRefusal(refusal.number, path) from refusal
+        inode = resolve(self._state, name)
+        above = resolve(self._state, name.rstrip(b"/").rpartition(b"/")[0] or b"/")
         if not (inode.is_directory or inode.is_regular):
             raise Refusal(f"{path} is neither a directory nor a file: it has no bytes to protect")
         return _Place(path, inode, None if inode.number == above.number else above.protection)
@@ -169,39 +181,46 @@ class Protecting:
         if mode.strip().lower() in _INHERIT_WORDS:
             return None
         wanted = parse_protection(mode)
-        serving = [record for record in self.register.present() if record.standing is Standing.ACTIVE]
-        domains = len({record.domain for record in serving})
-        check_fits(wanted, len(serving), domains if domains > 1 else None)
+        bricks, domains = self.register.domains(Level.BRICK), self.register.domains(self.register.bricks.level)
+        check_fits(wanted, bricks, domains if domains > 1 else None)
         return wanted
 
     def _converting(self, path: str) -> InodeNumber:
         number = self._find(path).inode.number
         if self._state.conversion(number) is None:
-            raise NothingToDo(f"no conversion of {path} is under way")
+            raise NothingToDo(f"no conversion of {path} itself is under way")
         return number
+
+    def _under_way(self, place: _Place) -> ConversionProgress | None:
+        """Its own conversion, or else one of what was moved into it."""
+        number, found = place.inode.number, self.converter.status()
+        own = next((one for one in found if one.number == number), None)
+        if own is not None:
+            return _progress(place.path, own)
+        below = next((one for one in found if reaches(self._state, number, one.number)), None)
+        return None if below is None else _progress(self._name(below.number), below)
 
     def _report(self, place: _Place, *, dry_run: bool) -> ProtectReport:
         number = place.inode.number
         wanted = effective(self._state, number, self.default)
         row = self._state.policy(number)
-        under_way = next((one for one in self.converter.status() if one.number == number), None)
         previous = None if row is None or row.previous in {None, row.protection} else row.previous
         return ProtectReport(
             path=place.path,
             protection=wanted.name,
-            policy=None if row is None else row.protection.name,
+            policy=None if row is None or row.protection is None else row.protection.name,
             previous=None if previous is None else previous.name,
             now=self.now(wanted).name,
             dry_run=dry_run,
-            conversion=None if under_way is None else _progress(place.path, under_way),
+            conversion=self._under_way(place),
             estimate=None,
         )
 
 
-def _estimate(state: State, number: InodeNumber, wanted: Protection, beat: Beat) -> Estimate:
+def _estimate(state: State, number: InodeNumber, wanted: Protection, default: Protection, beat: Beat) -> Estimate:
     """The last of the running totals."""
     total = Estimate(0, 0, 0, 0, 0, 0)
-    for total in estimate(state, number, wanted):
+    for total in estimate(state, number, wanted, default):
         beat(total.files)
     return total
 

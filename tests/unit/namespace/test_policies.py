@@ -7,7 +7,7 @@ import pytest
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.limits import CONVERSIONS_MAX
 from dwd.model.protection import Protection
-from dwd.namespace import keys, policies
+from dwd.namespace import arrivals, keys, policies
 from dwd.namespace.commands import (
     DropConversion,
     Link,
@@ -20,8 +20,9 @@ from dwd.namespace.commands import (
     SetProtection,
     Unlink,
 )
-from dwd.namespace.records import ConversionState
+from dwd.namespace.records import ConversionState, PolicyRecord
 from dwd.namespace.state import State
+from dwd.namespace.survey import survey
 from tests.unit.namespace.volume import DIRECTORY, LINK, MIRROR, NONE, RS, Volume
 
 RUNNING, PAUSED = ConversionState.RUNNING, ConversionState.PAUSED
@@ -80,7 +81,7 @@ def test_policy_taken_away(volume: Volume) -> None:
     for number, after in ((sub, RS), (file, MIRROR), (ROOT, None)):
         volume.do(SetPolicy(number, MIRROR))
         volume.do(SetPolicy(number, None))
-        assert volume.state.policy(number) is None
+        assert not policies.has_own(volume.state, volume.inode(number))
         assert protection(volume, number) == after
     volume.do(SetProtection(file, RS))
     assert protection(volume, file) == RS
@@ -251,3 +252,32 @@ def test_a_conversion_that_is_another_by_now(volume: Volume) -> None:
     volume.do(DropConversion(file, now.changed))
     volume.do(DropConversion(file, now.changed))
     assert volume.refused(PutConversion(file, MIRROR, RS, PAUSED, now.changed)) == errno.ESTALE
+
+
+def test_only_a_move_to_another_protection_leaves_a_row(volume: Volume) -> None:
+    """And whoever has seen an earlier move does not end a later one."""
+    top, plain = protected(volume, b"top", RS), volume.make(b"plain", DIRECTORY).number
+    file = volume.make(b"file").number
+    volume.do(Rename(ROOT, b"file", plain, b"file"))
+    assert arrivals.waiting(volume.state, ROOT, 9) == []
+    volume.do(Rename(plain, b"file", top, b"file"))
+    (first,) = arrivals.waiting(volume.state, ROOT, 9)
+    volume.do(Rename(top, b"file", ROOT, b"file"))
+    volume.do(DropConversion(file, first.changed))
+    (second,) = arrivals.waiting(volume.state, ROOT, 9)
+    assert (first.parent, second.parent) == (top, ROOT)
+    volume.do(DropConversion(file, second.changed))
+    assert arrivals.waiting(volume.state, ROOT, 9) == []
+
+
+def test_what_a_directory_had_is_forgotten_with_it(volume: Volume) -> None:
+    """Until then the row is no policy."""
+    top = protected(volume, b"top", RS)
+    volume.do(SetPolicy(top, None))
+    assert volume.state.policy(top) == PolicyRecord(volume.state.index, None, RS)
+    volume.do(SetProtection(top, MIRROR))
+    assert protection(volume, top) == MIRROR
+    assert survey(volume.state, lambda _: None).defects == []
+    volume.do(SetProtection(top, None))
+    volume.do(RemoveDirectory(ROOT, b"top"))
+    assert list(volume.state.policies()) == []
