@@ -7,6 +7,7 @@ import logging
 import secrets
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import msgspec
 import trio
@@ -14,6 +15,7 @@ import trio
 from dwd.adapters.brick_directory import BrickDirectory
 from dwd.adapters.brick_places import BrickPlaces
 from dwd.adapters.data_folder import DataFolder
+from dwd.adapters.diverged_file import check_not_diverged, mark_diverged
 from dwd.adapters.metadata_opening import OpenMetadata, open_metadata
 from dwd.adapters.metadata_search import Found, find_volume
 from dwd.adapters.reach_file import ReachFile
@@ -56,6 +58,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
     async with AsyncExitStack() as stack:
         folder = DataFolder.open(options.data)
         stack.callback(folder.close)
+        check_not_diverged(folder.path)
         found = find_volume(options.data, options.brick_paths) or _begun(folder, planned)
         identity = found.identity
         if found.held is not None and options.strict:
@@ -118,6 +121,7 @@ async def _build(
     reach = ReachFile(folder.reach)
     replicas = Replicas(peering.others, peering.others, BootClock(), shelf, options.snapshot_policy, reach=reach)
     consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
+    consensus.hashes.mark = partial(mark_diverged, folder.path)
     consensus.start()
     level = Level.NODE if options.failure_domain is None and peering.is_member else policy.level
     places = BrickPlaces(folder, identity, opened.mirrors.identity_changed)

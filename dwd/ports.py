@@ -4,7 +4,7 @@ Calls that may block say so; services run them in worker threads. An adapter rai
 Refusal that it names), never a bare OSError.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Protocol
 
 import attrs
@@ -281,8 +281,8 @@ class ReplicaCalls(Protocol):
     async def state_hash(self, node: NodeId, end: LogIndex) -> bytes:
         """What a replica's window of the log that ends here came to; empty: it does not know."""
 
-    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes) -> None:
-        """Tell a replica what that window came to on most of them: if it differs there, that one ends itself."""
+    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
+        """Tell a replica what that window came to on most of them, and who differs: those end themselves."""
 
 
 @attrs.frozen

@@ -12,6 +12,7 @@ renewed/      the same, whole: from then on it is put in their places, by the ne
 damaged/      what was there before, of the last time
 unshipped/    what no other region ever had of what was changed here (dwd.adapters.kept_files)
 bricks/       the bricks, unless they were given elsewhere
+diverged      this replica differed from the others, and is not to be started (dwd.adapters.diverged_file)
 mutes         findings that do not count for a while
 http.port     where it answered over HTTP last
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
@@ -37,6 +38,7 @@ from dwd.ports import BrickSpace
 ADMIN_SOCKET: Final = "dwd.sock"
 MOUNT_SOCKET: Final = "mount.sock"
 MUTES: Final = "mutes"  # see dwd.adapters.mute_file
+DIVERGED: Final = "diverged"  # see dwd.adapters.diverged_file
 HTTP_PORT: Final = "http.port"  # see dwd.adapters.http_listener
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
@@ -54,7 +56,7 @@ _OURS: Final = frozenset(
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "bricks"),
         *("unshipped", "cluster", "cluster.new"),  # see dwd.adapters.cluster_folder
-        *(HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),
+        *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),
     }
 )
 

@@ -1,6 +1,6 @@
 """Other nodes (the ports Outbox, ReplicaCalls and PeerCalls) and regions (RegionCalls), if there are links or not."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from dwd.model.errors import BadRequest, DwError, Unreachable
@@ -74,9 +74,9 @@ class Others:
         """What a replica's window of the log that ends here came to; empty: it does not know."""
         return (await self._ask(node, AskStateHash(end), StateHash))[0].digest
 
-    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes) -> None:
-        """Tell a replica what that window came to on most of them: if it differs there, that one ends itself."""
-        await self._ask(node, JudgedState(end, digest), PeerDone)
+    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
+        """Tell a replica what that window came to on most of them, and who differs: those end themselves."""
+        await self._ask(node, JudgedState(end, digest, tuple(odd)), PeerDone)
 
     async def answer_of(self, node: NodeId, verb: str, arguments: bytes) -> bytes:
         """The report of a verb that another node answers."""

@@ -57,7 +57,7 @@ class CallServices:
     found_damaged: Callable[[tuple[tuple[SegmentId, ShardIndex], ...]], None]
     snapshot_chunk: Callable[[bytes, int], Awaitable[bytes]]
     state_hash: Callable[[LogIndex], bytes]
-    judge_state: Callable[[LogIndex, bytes], None]
+    judge_state: Callable[[LogIndex, bytes, tuple[NodeId, ...]], None]
     admin: Callable[[str, bytes], Awaitable[bytes]]
     tracing: Tracing
     authority_standing: Callable[[], Awaitable[AuthorityStanding]]
@@ -123,7 +123,7 @@ class CallServing:
                 case AskStateHash():
                     reply = StateHash(services.state_hash(request.end))
                 case JudgedState():
-                    services.judge_state(request.end, request.digest)
+                    services.judge_state(request.end, request.digest, request.odd)
                 case RenewRequest():
                     reply = Renewed(self._issuer.issue(self._node, request.csr))
                 case _:

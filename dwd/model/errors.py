@@ -204,6 +204,12 @@ class NotAMember(Refusal):
     errno = errno.EPERM
 
 
+class ReplicaDiverged(Refusal):
+    """A node made something else of the log than most others did: its state must not be served."""
+
+    code = "replica-diverged"
+
+
 class ProtocolMismatch(Refusal):
     """Two daemons have no version of the protocol in common."""
 

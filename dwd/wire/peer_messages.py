@@ -108,6 +108,7 @@ class JudgedState(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
     end: LogIndex
     digest: bytes
+    odd: tuple[NodeId, ...] = ()  # who is known to have another
 
 
 class AdminCall(msgspec.Struct, frozen=True, array_like=True, tag=7):

@@ -48,6 +48,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "quorum-at-risk": "Bring back the nodes that are away, or join one first: `dwd node ls`.",
         "refused": "Correct the request.",
         "region-refused": "Do what the message names; `dwd region ls` and `dwd geo ls` say how it stands.",
+        "replica-diverged": "Keep its data folder for a report, test its memory, remove the node and join it anew.",
         "reply-too-large": "Ask for less.",
         "segment-lost": "Put the missing bricks back: too few shards are readable.",
         "shard-missing": "Run `dwd fsck`; what the brick lacks is computed from the other shards.",

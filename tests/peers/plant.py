@@ -232,7 +232,7 @@ class Office:
             self.damaged.extend,
             self.chunk,
             lambda end: b"hash of %d" % end,
-            lambda end, digest: self.judged.append((end, digest)),
+            lambda end, digest, _: self.judged.append((end, digest)),
             self.admin,
             self.tracing,
             self.standing,

@@ -1,6 +1,6 @@
 """What consensus needs of the world when there are other nodes, and how patient it is. Alone it needs none of it."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import attrs
@@ -47,7 +47,7 @@ class Nobody:
         """Never."""
         raise Unreachable(f"there is no node {node}")
 
-    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes) -> None:  # noqa: ARG002
+    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:  # noqa: ARG002
         """Never."""
         raise Unreachable(f"there is no node {node}")
 

@@ -37,6 +37,7 @@ class Standing:
         self._last_answer = NOBODY  # of a follower
         self._members = node.configuration
         self.alone = self.is_sole  # and all of before is done: nobody else is to be asked or told anything
+        self.on_alone: Callable[[], None] = lambda: None  # called when it has become so
         self.changed = trio.Event()  # replaced whenever it is set
         self.now = self._position()
 
@@ -70,6 +71,8 @@ class Standing:
         done = position.leads and self._node.configuration_at(self._node.log.applied) is self._members
         begins = self.alone and not self.now.leads
         self.alone = self.is_sole and (done or begins)
+        if self.alone:
+            self.on_alone()
         if position == self.now:
             return False
         self.now = position

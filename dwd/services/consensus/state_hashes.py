@@ -2,12 +2,12 @@
 
 A window is hashed by whoever applied all of it since the process began. The leader asks for the newest; and whoever
 copies its state asks for what the window in hand came to so far, for a copy hands on what is in it. Where most members
-agree, whoever has another result ends itself, for its state cannot be trusted. Where there is no majority, all that can
-be done is to say so.
+agree, whoever has another result marks its folder and ends itself, for its state cannot be trusted; the others say so
+for as long as it is a member. Where there is no majority, all that can be done is to say so.
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from xxhash import xxh3_128_digest
@@ -41,8 +41,22 @@ class StateHashes:
         self._windows: dict[LogIndex, bytes] = {}  # by their last entry
         self._marks: dict[LogIndex, bytes] = {}  # likewise
         self._compared = LogIndex(0)
-        self.problems: list[str] = []
+        self._odd: dict[NodeId, LogIndex] = {}  # members that differed from most, and where
+        self._undecided: list[str] = []
+        self.mark: Callable[[str], None] = lambda _: None  # that this replica differs, for its next start
         self.diverged: Callable[[InvariantViolated], None] = lambda _: None
+        standing.on_alone = self.forget  # nothing is hashed then
+
+    @property
+    def problems(self) -> list[str]:
+        """What is to be said of the others."""
+        members = self._standing.now.members.members
+        ended = (
+            f"node {node} made something else of the log up to entry {end} than most; it was ended"
+            for node, end in sorted(self._odd.items())
+            if node in members
+        )
+        return [*ended, *self._undecided]
 
     def forget(self) -> None:
         """What comes next does not follow what came last."""
@@ -68,16 +82,18 @@ class StateHashes:
         """What the window that ends here, or has a mark here, came to; empty: not known."""
         return self._windows.get(end) or self._marks.get(end, b"")
 
-    def judged(self, end: LogIndex, digest: bytes) -> None:
-        """Most replicas made this of a window. If this one did not, it is at its end."""
+    def judged(self, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
+        """Most replicas made this of a window, and `odd` did not. If this one did not, it is at its end."""
+        self._odd |= dict.fromkeys(self._standing.now.members.members.intersection(odd), end)
+        self._undecided = []
         mine = self.of(end)
         if mine and mine != digest:
-            self.diverged(
-                InvariantViolated(
-                    f"H1: entries {end - (end - 1) % self._entries} to {end} of the log came to {mine.hex()} on node "
-                    f"{self._me} and to {digest.hex()} on most others: its state is not to be trusted; let it join anew"
-                )
+            what = (
+                f"entries {end - (end - 1) % self._entries} to {end} of the log came to {mine.hex()} on node "
+                f"{self._me} and to {digest.hex()} on most others"
             )
+            self.mark(what)
+            self.diverged(InvariantViolated(f"H1: {what}: its state is not to be trusted; let it join anew"))
 
     async def compare(self) -> None:
         """Look at the newest window now and then: what a leader does."""
@@ -120,16 +136,19 @@ class StateHashes:
             return True
         if 2 * votes <= replicas:
             what = ", ".join(f"node {node}: {made.hex()}" for node, made in sorted(found.items()))
-            self.problems = [f"replicas differ after entry {end} of the log, and none has a majority: {what}"]
+            self._undecided = [f"replicas differ after entry {end} of the log, and none has a majority: {what}"]
             return True
+        try:
+            return await self._tell(found.keys() - {self._me}, end, digest, odd)
+        finally:  # last, for it may be the end of this process; also when the lead is lost meanwhile
+            self.judged(end, digest, odd)
+
+    async def _tell(self, nodes: Collection[NodeId], end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> bool:
+        """Whether all of them have heard the verdict."""
         told = True
-        for node in odd:
-            if node == self._me:
-                self.judged(end, digest)
-                continue
-            self.problems = [f"node {node} made something else of the log up to entry {end} than most; it was ended"]
+        for node in sorted(nodes):
             try:
-                await self._calls.tell_state_hash(node, end, digest)
+                await self._calls.tell_state_hash(node, end, digest, odd)
             except DwError:
                 told = False  # it is, at the next comparison
         return told

@@ -2,7 +2,7 @@
 
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -119,9 +119,9 @@ class Machine:
         await trio.lowlevel.checkpoint()
         return self._ensemble.reach(self.id, node).hashes.of(end)
 
-    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes) -> None:
+    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
         await trio.lowlevel.checkpoint()
-        self._ensemble.reach(self.id, node).hashes.judged(end, digest)
+        self._ensemble.reach(self.id, node).hashes.judged(end, digest, odd)
 
     # Life
 

@@ -48,7 +48,7 @@ REQUESTS: list[wire.PeerRequest] = [
     wire.FetchSnapshot(b"id", 1 << 40),
     wire.LetGo((InodeNumber(7), InodeNumber(8))),
     wire.AskStateHash(LogIndex(4096)),
-    wire.JudgedState(LogIndex(4096), b"d" * 32),
+    wire.JudgedState(LogIndex(4096), b"d" * 32, (NodeId(1), NodeId(5))),
     wire.AdminCall("node-ls", b"\x80"),
     wire.RenewRequest(b"csr"),
     wire.AuthorityRequest(),
@@ -142,8 +142,9 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
-    (grown,) = set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) - set(said)
+    assert said == (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines()
+    before = (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
+    (grown,) = set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) - set(before)
     assert wire.decode_peer_reply(bytes.fromhex(grown.removeprefix("SyncAnswer "))) in REPLIES
 
 
@@ -167,6 +168,14 @@ def test_heartbeats_have_only_grown() -> None:
     plain = msgspec.structs.replace
     assert old == [plain(LENDING, grant=None, recall=0), plain(ASKING, question=0, returned=0)]
     assert [wire.decode_raft(wire.encode_peer(message)) for message in (LENDING, ASKING)] == [LENDING, ASKING]
+
+
+def test_what_replicas_say_of_hashes_has_only_grown() -> None:
+    """What is said without what was added is understood."""
+    now = (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines()
+    old = dict(line.split() for line in (GOLDEN / "peer_messages_v6.txt").read_text().splitlines() if line not in now)
+    assert old.keys() == {"JudgedState"}
+    assert wire.decode_peer_request(bytes.fromhex(old["JudgedState"])) == wire.JudgedState(LogIndex(4096), b"d" * 32)
 
 
 def test_a_version_only_adds() -> None:

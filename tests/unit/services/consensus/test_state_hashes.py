@@ -7,8 +7,9 @@ import pytest
 import trio
 
 from dwd.model.checks import InvariantViolated
-from dwd.model.ids import Epoch
+from dwd.model.ids import Epoch, LogIndex, NodeId
 from dwd.model.snapshot_policy import SnapshotPolicy
+from dwd.raft.configuration import ChangeKind, MemberChange
 from tests.unit.services.ensemble import Ensemble
 
 WINDOW = 1024  # entries; a mark each 16
@@ -55,3 +56,40 @@ async def test_replicas_that_agree_copy_their_state(ensemble: Ensemble) -> None:
     others = [ensemble.machines[number].running for number in (1, 2)]
     await ensemble.until(lambda: all(other.snapshots.newest for other in others))
     assert not any(other.hashes.problems for other in others)
+
+
+@pytest.mark.parametrize("number", [1, 3])
+async def test_all_others_say_who_differed_until_it_is_removed(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    """Also of the leader, which is the one that finds it out."""
+    monkeypatch.setattr("dwd.services.consensus.state_hashes._PERIOD_S", 0.05)
+    ensemble.window, ensemble.policy = 64, SnapshotPolicy()
+    await ensemble.make(3)
+    await ensemble.equal()
+    odd = ensemble.machines[number]
+    assert odd.state is not None
+    odd.state.volume.epoch = Epoch(50_000)
+    await ensemble.write(130)  # the first node was alone in the first window
+    others = [machine.running for machine in ensemble.machines.values() if machine is not odd]
+    await ensemble.until(lambda: odd.failure is not None and all(other.hashes.problems for other in others))
+    assert all(f"node {number} made something else" in other.hashes.problems[0] for other in others)
+    await ensemble.until(lambda: any(other.leads for other in others))
+    next(other for other in others if other.leads).change([MemberChange(ChangeKind.REMOVE, odd.id)])
+    await ensemble.until(lambda: not any(other.hashes.problems for other in others))
+
+
+async def test_a_window_in_which_a_node_was_alone_is_not_hashed(ensemble: Ensemble) -> None:
+    """It hashes nothing while it is: with the rest alone it would differ from all who join, and be ended."""
+    ensemble.window, ensemble.policy = 64, SnapshotPolicy()
+    await ensemble.make(2)
+    await ensemble.write(70)
+    first = ensemble.machines[1].running
+    first.change([MemberChange(ChangeKind.REMOVE, NodeId(2))])
+    await ensemble.until(lambda: first.alone)
+    await ensemble.write(10)
+    await ensemble.start(3)
+    await ensemble.add(3)
+    await ensemble.write(50)
+    assert first.applied > 128
+    assert first.hashes.of(LogIndex(128)) == b""
