@@ -146,7 +146,7 @@ class PeerSide:
                 let_go=self._let_go_by,
                 found_damaged=self._found_damaged,
                 snapshot_chunk=consensus.snapshots.chunk,
-                state_hash=consensus.hashes.of,
+                state_hash=lambda end: consensus.hashes.answer(end, consensus.applied),
                 judge_state=consensus.hashes.judged,
                 admin=ours.admin,
                 tracing=ours.tracing,

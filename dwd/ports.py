@@ -278,8 +278,8 @@ class ReplicaCalls(Protocol):
     async def snapshot_chunk(self, node: NodeId, snapshot: bytes, offset: int) -> bytes:
         """The bytes of a snapshot's content from an offset on: some, or none at its end."""
 
-    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes:
-        """What a replica's window of the log that ends here came to; empty: it does not know."""
+    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:
+        """What a replica's window of the log that ends here came to; empty: it does not know; None: not yet."""
 
     async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
         """Tell a replica what that window came to on most of them, and who differs: those end themselves."""

@@ -70,9 +70,10 @@ class Others:
         """The bytes of a snapshot's content from an offset on: some, or none at its end."""
         return (await self._ask(node, FetchSnapshot(snapshot, offset), SnapshotPiece, _PIECE_S_MAX))[1]
 
-    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes:
-        """What a replica's window of the log that ends here came to; empty: it does not know."""
-        return (await self._ask(node, AskStateHash(end), StateHash))[0].digest
+    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:
+        """What a replica's window of the log that ends here came to; empty: it does not know; None: not yet."""
+        reply, _ = await self._ask(node, AskStateHash(end), StateHash)
+        return None if reply.to_come else reply.digest
 
     async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
         """Tell a replica what that window came to on most of them, and who differs: those end themselves."""

@@ -56,7 +56,7 @@ class CallServices:
     let_go: Callable[[NodeId, tuple[InodeNumber, ...]], None]
     found_damaged: Callable[[tuple[tuple[SegmentId, ShardIndex], ...]], None]
     snapshot_chunk: Callable[[bytes, int], Awaitable[bytes]]
-    state_hash: Callable[[LogIndex], bytes]
+    state_hash: Callable[[LogIndex], bytes | None]  # None: not yet
     judge_state: Callable[[LogIndex, bytes, tuple[NodeId, ...]], None]
     admin: Callable[[str, bytes], Awaitable[bytes]]
     tracing: Tracing
@@ -121,7 +121,8 @@ class CallServing:
                 case FoundDamaged():
                     services.found_damaged(request.shards)
                 case AskStateHash():
-                    reply = StateHash(services.state_hash(request.end))
+                    digest = services.state_hash(request.end)
+                    reply = StateHash(digest or b"", to_come=digest is None)
                 case JudgedState():
                     services.judge_state(request.end, request.digest, request.odd)
                 case RenewRequest():

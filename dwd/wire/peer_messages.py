@@ -223,6 +223,7 @@ class StateHash(msgspec.Struct, frozen=True, array_like=True, tag=38):
     """The hash that was asked for; empty: there is none here, or not any more."""
 
     digest: bytes
+    to_come: bool = False  # that entry is not applied here yet
 
 
 class AdminAnswer(msgspec.Struct, frozen=True, array_like=True, tag=39):

@@ -43,7 +43,7 @@ class Nobody:
         """Never."""
         raise Unreachable(f"there is no node {node}")
 
-    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes:  # noqa: ARG002
+    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:  # noqa: ARG002
         """Never."""
         raise Unreachable(f"there is no node {node}")
 

@@ -1,9 +1,13 @@
 """Whether all replicas made the same of the log: a hash of each window of it, of commands and outcomes, compared.
 
-A window is hashed by whoever applied all of it since the process began. The leader asks for the newest; and whoever
-copies its state asks for what the window in hand came to so far, for a copy hands on what is in it. Where most members
-agree, whoever has another result marks its folder and ends itself, for its state cannot be trusted; the others say so
-for as long as it is a member. Where there is no majority, all that can be done is to say so.
+A window is hashed by whoever applied all of it since the process began. The leader asks each replica for each window,
+once, as that replica comes to it; and whoever copies its state asks for what the window in hand came to so far, too,
+for a copy hands on what is in it. Where most members agree, whoever has another result marks its folder and ends
+itself, for its state cannot be trusted; the others say so for as long as it is a member. Where there is no majority,
+all that can be done is to say so.
+
+Rows are not hashed: a wrong one is seen when an outcome shows it. Replicas write theirs in batches that end at
+different entries, so rows could only be hashed one by one as they are put, at a cost to every command.
 """
 
 from collections import Counter
@@ -20,7 +24,7 @@ from dwd.ports import ReplicaCalls
 from dwd.services.consensus.standing import Standing
 from dwd.services.timing.beats import next_beat
 
-_KEPT: Final = 16  # windows
+_KEPT: Final = 128  # windows: more than a log has, so whoever lags by more gets a snapshot
 _MARKS: Final = 64  # in each window: what it came to so far
 _MARKS_KEPT: Final = 1024
 _PERIOD_S: Final = 2.0
@@ -40,7 +44,7 @@ class StateHashes:
         self._digest: bytes | None = None  # of the window in hand; None: its beginning was missed
         self._windows: dict[LogIndex, bytes] = {}  # by their last entry
         self._marks: dict[LogIndex, bytes] = {}  # likewise
-        self._compared = LogIndex(0)
+        self._compared: dict[NodeId, LogIndex] = {}  # up to here there is nothing more to ask of each
         self._odd: dict[NodeId, LogIndex] = {}  # members that differed from most, and where
         self._undecided: list[str] = []
         self.mark: Callable[[str], None] = lambda _: None  # that this replica differs, for its next start
@@ -82,6 +86,10 @@ class StateHashes:
         """What the window that ends here, or has a mark here, came to; empty: not known."""
         return self._windows.get(end) or self._marks.get(end, b"")
 
+    def answer(self, end: LogIndex, applied: LogIndex) -> bytes | None:
+        """As of(), for another replica; None: this one has not come so far."""
+        return self.of(end) if end <= applied else None
+
     def judged(self, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
         """Most replicas made this of a window, and `odd` did not. If this one did not, it is at its end."""
         self._odd |= dict.fromkeys(self._standing.now.members.members.intersection(odd), end)
@@ -96,37 +104,49 @@ class StateHashes:
             self.diverged(InvariantViolated(f"H1: {what}: its state is not to be trusted; let it join anew"))
 
     async def compare(self) -> None:
-        """Look at the newest window now and then: what a leader does."""
+        """Look at the windows that have ended, now and then: what a leader does."""
         while True:
             await next_beat(_PERIOD_S)
-            await self._compare_newest()
+            await self._compare_windows()
 
     async def compare_at(self, index: LogIndex) -> None:
         """Look at all up to here, but for some entries before the next mark: what follows will be handed on."""
-        await self._compare_newest()
+        await self._compare_windows()
         mark = LogIndex(index - index % self._mark_entries)
         if self.of(mark):
             await self._compare(mark)
 
-    async def _compare_newest(self) -> None:
-        end = max(self._windows, default=self._compared)
-        if end > self._compared and await self._compare(end):
-            self._compared = end
+    @property
+    def _others(self) -> list[NodeId]:
+        members = self._standing.now.members
+        return sorted(members.members - set(members.witnesses) - {self._me})
+
+    async def _compare_windows(self) -> None:
+        self._compared = {node: self._compared.get(node, LogIndex(0)) for node in self._others}
+        for node, compared in list(self._compared.items()):
+            for end in [end for end in self._windows if end > compared]:
+                if not await self._is_settled(node, end):
+                    break
+                self._compared[node] = end
+
+    async def _is_settled(self, node: NodeId, end: LogIndex) -> bool:
+        """Whether there is no need to ask a replica for this window again."""
+        digest = await self._ask(node, end)
+        return digest is not None and (digest in {b"", self.of(end)} or await self._compare(end))
+
+    async def _ask(self, node: NodeId, end: LogIndex) -> bytes | None:
+        """Empty: it will never know; None: it may later."""
+        try:
+            return await self._calls.state_hash(node, end)
+        except DwError:
+            return None
 
     async def _compare(self, end: LogIndex) -> bool:
-        """Whether there is no need to look at this again: all could be asked, and those who differ were told."""
-        members = self._standing.now.members
-        others = members.members - set(members.witnesses) - {self._me}
-        found = {self._me: self.of(end)}
-        for node in sorted(others):
-            try:
-                digest = await self._calls.state_hash(node, end)
-            except DwError:
-                continue
-            if digest:
-                found[node] = digest
-        told = await self._judge(end, found, len(others) + 1)
-        return told and len(found) > len(others)
+        """Whether there is no need to look at this again: all have said what they know, and were told who differs."""
+        said = {self._me: self.of(end)} | {node: await self._ask(node, end) for node in self._others}
+        found = {node: digest for node, digest in said.items() if digest}
+        told = not found or await self._judge(end, found, len(said))
+        return told and None not in said.values()
 
     async def _judge(self, end: LogIndex, found: dict[NodeId, bytes], replicas: int) -> bool:
         """Whether those who differ know it."""

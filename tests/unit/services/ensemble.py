@@ -115,9 +115,10 @@ class Machine:
     async def snapshot_chunk(self, node: NodeId, snapshot: bytes, offset: int) -> bytes:
         return await self._ensemble.reach(self.id, node).snapshots.chunk(snapshot, offset)
 
-    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes:
+    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:
         await trio.lowlevel.checkpoint()
-        return self._ensemble.reach(self.id, node).hashes.of(end)
+        other = self._ensemble.reach(self.id, node)
+        return other.hashes.answer(end, other.applied)
 
     async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
         await trio.lowlevel.checkpoint()

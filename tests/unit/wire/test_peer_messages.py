@@ -174,7 +174,8 @@ def test_what_replicas_say_of_hashes_has_only_grown() -> None:
     """What is said without what was added is understood."""
     now = (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines()
     old = dict(line.split() for line in (GOLDEN / "peer_messages_v6.txt").read_text().splitlines() if line not in now)
-    assert old.keys() == {"JudgedState"}
+    assert old.keys() == {"JudgedState", "StateHash"}
+    assert wire.decode_peer_reply(bytes.fromhex(old["StateHash"])) == wire.StateHash(b"d" * 32)
     assert wire.decode_peer_request(bytes.fromhex(old["JudgedState"])) == wire.JudgedState(LogIndex(4096), b"d" * 32)
 
 

@@ -1,7 +1,8 @@
 """What replicas made of the log, compared where a state is about to be handed on."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -9,7 +10,10 @@ import trio
 from dwd.model.checks import InvariantViolated
 from dwd.model.ids import Epoch, LogIndex, NodeId
 from dwd.model.snapshot_policy import SnapshotPolicy
+from dwd.namespace.outcomes import Done, Outcome
 from dwd.raft.configuration import ChangeKind, MemberChange
+from dwd.raft.types import Append
+from dwd.services.consensus.state_hashes import StateHashes
 from tests.unit.services.ensemble import Ensemble
 
 WINDOW = 1024  # entries; a mark each 16
@@ -93,3 +97,51 @@ async def test_a_window_in_which_a_node_was_alone_is_not_hashed(ensemble: Ensemb
     await ensemble.write(50)
     assert first.applied > 128
     assert first.hashes.of(LogIndex(128)) == b""
+
+
+@pytest.mark.parametrize("lags", [False, True])
+async def test_every_window_is_compared(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, lags: bool) -> None:
+    """Not only the newest: several may end between two looks, and a follower may come to one long after its leader."""
+    looks = trio.Semaphore(0)
+    monkeypatch.setattr("dwd.services.consensus.state_hashes.next_beat", lambda _: looks.acquire())
+    ensemble.window, ensemble.policy = 64, SnapshotPolicy()
+    await ensemble.make(3)
+    await ensemble.write(64)
+    await ensemble.equal()
+    odd = ensemble.machines[3]
+    deliver = odd.deliver
+    if lags:
+        monkeypatch.setattr(odd, "deliver", lambda message: isinstance(message, Append) or deliver(message))
+    monkeypatch.setattr(odd.running.hashes, "applied", _wrong_at(100, odd.running.hashes))
+    await ensemble.write(300)
+    if lags:
+        looks.release()
+        await ensemble.until(lambda: looks.statistics().tasks_waiting and not looks.value)
+        monkeypatch.setattr(odd, "deliver", deliver)
+    await ensemble.equal()
+    looks.release()
+    await ensemble.until(lambda: odd.failure is not None)
+    assert "entries 65 to 128" in str(odd.failure)
+
+
+def _wrong_at(wrong: int, hashes: StateHashes) -> Callable[[LogIndex, bytes, Outcome | None], None]:
+    """One command comes to something else, and all behind it to the same."""
+    applied = hashes.applied
+    return lambda index, command, outcome: applied(index, command, Done() if index == wrong else outcome)
+
+
+async def test_what_is_compared_is_not_asked_again(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nor what a node will never know, for it was started in the midst of it: an idle cluster makes no calls."""
+    ensemble.window, ensemble.policy = 64, SnapshotPolicy()
+    await ensemble.make(3)
+    await ensemble.write(130)
+    await ensemble.equal()
+    third, leader = ensemble.machines[3].running, ensemble.machines[1]
+    await third.flush()
+    await ensemble.kill(3)
+    await ensemble.start(3)
+    await leader.running.hashes.compare_at(LogIndex(0))
+    asked = AsyncMock(return_value=b"")
+    monkeypatch.setattr(leader, "state_hash", asked)
+    await leader.running.hashes.compare_at(LogIndex(0))
+    asked.assert_not_called()
