@@ -54,6 +54,9 @@ class RaftGroup(Protocol):
     def lag(self, node: NodeId) -> int | None:
         """Entries that a member lacks; None: this node does not lead, or it is no member."""
 
+    def has_caught_up(self, node: NodeId) -> bool:
+        """Whether a member is known to have an entry of this leader's term; one that has not may have no vote."""
+
     def silence_s(self, node: NodeId) -> float:
         """How long nothing was heard of a member. A leader hears from all of them all the time."""
 

@@ -4,7 +4,7 @@ Rules: answered by the node that leads. What can be refused is refused before an
 the records, and whoever leads finishes it (membership.py).
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 import attrs
@@ -21,6 +21,7 @@ from dwd.namespace.records import BrickRecord, NodeRecord
 from dwd.namespace.state import State
 from dwd.placement.balance import Shortfall, drain_shortfall
 from dwd.placement.losses import Fate
+from dwd.raft.configuration import Configuration
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.cluster.cluster_ports import RaftGroup, Reach
 from dwd.services.cluster.membership import Membership, with_standing
@@ -44,6 +45,8 @@ from dwd.wire.reports_cluster import (
 DRAINED_WITH_NODE: Final = "its node is drained"  # the note of such a brick: undrain takes those back
 _REMOVAL_S_MAX: Final = 30.0  # then the answer says that it goes on
 _TRANSFER_S_MAX: Final = 10.0
+_SETTLING_S_MAX: Final = 1.0
+_SETTLING_LOOK_S: Final = 0.02
 _STANDINGS: Final[dict[NodeStanding, NodeStandingName]] = {
     NodeStanding.ACTIVE: "active",
     NodeStanding.DRAINING: "draining",
@@ -181,6 +184,7 @@ class NodeOperations:
             NotLeader: it led, and does no more: whoever leads now is to be asked.
         """
         node = self._node(name)
+        await self._let_settle()
         self._check_quorum_without(node)
         own = self._bricks_of(node)
         numbers = {brick.id for brick in own}
@@ -234,17 +238,16 @@ class NodeOperations:
         rest = [voter for voter in members.voters if voter != node.id]
         if not any(members.may_lead(voter) for voter in rest):
             raise QuorumAtRisk(f"node {node.name} is the last that has the state: join another first")
-        self._check_majority("as it is", list(members.voters))
+        for voters in _deciding(members):
+            self._check_majority("as it is", voters)
         self._check_majority(f"without node {node.name}", rest)
 
-    def _check_majority(self, when: str, voters: list[NodeId]) -> None:
-        away = [voter for voter in voters if not self._answers(voter)]
-        needed = len(voters) // 2 + 1
-        if len(voters) - len(away) < needed:
-            names = ", ".join(self._name(voter) for voter in away)
+    def _check_majority(self, when: str, voters: Sequence[NodeId]) -> None:
+        needed = _majority(voters)
+        if len(self._voting(voters)) < needed:
             raise QuorumAtRisk(
-                f"{when}, the group has {len(voters)} voters and needs {needed} to decide anything, and {len(away)} "
-                f"cannot be reached ({names})"
+                f"{when}, the group has {len(voters)} voters and needs {needed} to decide anything, and "
+                f"{self._missing(voters)}"
             )
 
     # ---- transfer, ok-to-stop ----
@@ -284,12 +287,14 @@ class NodeOperations:
         """Whether these may be stopped at once. Raises UnknownNode."""
         nodes = [self._node(name) for name in names]
         stopped = {node.id for node in nodes}
-        voters = self.group.members.voters
-        left = [voter for voter in voters if voter not in stopped and self._answers(voter)]
-        needed = len(voters) // 2 + 1
+        await self._let_settle()
+        halves = [(half, self._voting(set(half) - stopped)) for half in _deciding(self.group.members)]
+        voters, left = min(halves, key=lambda both: len(both[1]) - _majority(both[0]))
+        needed = _majority(voters)
         reasons = []
         if len(left) < needed:
-            reasons.append(f"{len(left)} of {len(voters)} voters would be there, and {needed} are needed")
+            count = f"{len(left)} of {len(voters)} voters would be there, and {needed} are needed"
+            reasons.append("; ".join(filter(None, (count, self._missing(set(voters) - stopped)))))
         elif not any(self.group.members.may_lead(voter) for voter in left):
             reasons.append("only witnesses would be left: nobody could lead")
         numbers = {brick.id for node in nodes for brick in self._bricks_of(node)}
@@ -313,6 +318,29 @@ class NodeOperations:
     def _answers(self, node: NodeId) -> bool:
         """Whether a member answers at this moment: it may hang, and keep its links."""
         return self.group.silence_s(node) <= SILENCE_S_MAX
+
+    def _voting(self, voters: Collection[NodeId]) -> list[NodeId]:
+        """Those that can be counted on: one that has lost part of its log answers, and has no vote (ADR 12)."""
+        return [voter for voter in voters if self._answers(voter) and self.group.has_caught_up(voter)]
+
+    def _missing(self, voters: Collection[NodeId]) -> str:
+        """Who cannot be counted on, and why."""
+        away = {voter for voter in voters if not self._answers(voter)}
+        behind = set(voters) - away - set(self._voting(voters))
+        return " and ".join(
+            f"{len(nodes)} {why} ({', '.join(map(self._name, sorted(nodes)))})"
+            for nodes, why in ((away, "cannot be reached"), (behind, "may have no vote for lack of the log"))
+            if nodes
+        )
+
+    async def _let_settle(self) -> None:
+        """What an election or a change of voters leaves for a moment is no reason to say no."""
+        group = self.group
+        with trio.move_on_after(_SETTLING_S_MAX):
+            while group.members.is_joint or not all(  # noqa: ASYNC110 - nobody tells how far a follower is
+                group.has_caught_up(voter) for voter in group.members.voters if self.reach.is_heard(voter)
+            ):
+                await trio.sleep(_SETTLING_LOOK_S)
 
     def _node(self, name: str) -> NodeRecord:
         """The node of this name or id. Raises UnknownNode."""
@@ -350,6 +378,15 @@ class NodeOperations:
             warning=warning,
             exposed=() if exposed is None else exposed.rows,
         )
+
+
+def _deciding(members: Configuration) -> list[tuple[NodeId, ...]]:
+    """The sets of voters of each of which a majority is needed: two, while voters change."""
+    return [members.voters, members.outgoing] if members.is_joint else [members.voters]
+
+
+def _majority(voters: Collection[NodeId]) -> int:
+    return len(voters) // 2 + 1
 
 
 def _drain_warning(node: NodeRecord, shortfall: Shortfall | None, *, is_last: bool) -> str:

@@ -83,6 +83,13 @@ class GroupView:
         progress = self._node.progress.get(node)
         return None if progress is None else self._node.log.last_index - progress.match
 
+    def has_caught_up(self, node: NodeId) -> bool:
+        """Whether a member is known to have an entry of this leader's term: then it has its vote (recovering.py)."""
+        progress = self._node.progress.get(node)
+        if progress is None:
+            return node == self._node.id
+        return self._node.log.term(progress.match) == self._node.term
+
     def silence_s(self, node: NodeId) -> float:
         """How long nothing was heard of a node."""
         return 0.0 if node == self._node.id else self._standing.silence_s(node)

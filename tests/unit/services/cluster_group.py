@@ -27,6 +27,7 @@ class FakeGroup:
     members: Configuration
     lags: dict[NodeId, int] = attrs.Factory(dict)
     away: set[NodeId] = attrs.Factory(set)
+    recovering: set[NodeId] = attrs.Factory(set)
     leader: NodeId = ONE
     node_id: NodeId = ONE
     term: Term = TERM
@@ -45,6 +46,10 @@ class FakeGroup:
     def lag(self, node: NodeId) -> int | None:
         """What the test said; a member of which nothing was said has all."""
         return self.lags.get(node, 0) if self.leads and node in self.members.members else None
+
+    def has_caught_up(self, node: NodeId) -> bool:
+        """Unless the test said that it has lost its log."""
+        return node not in self.recovering
 
     def change(self, changes: Sequence[MemberChange]) -> None:
         """It counts at once."""

@@ -261,6 +261,45 @@ async def test_ok_to_stop(yard: Yard) -> None:
     assert "only witnesses" in (await yard.nodes.ok_to_stop(["n1"])).reasons[0]
 
 
+async def test_a_node_without_a_vote_is_not_counted_on(yard: Yard, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that has lost part of its log answers, and could help to elect nobody."""
+    monkeypatch.setattr(node_operations, "_SETTLING_S_MAX", 0.05)
+    yard.group.members, yard.group.recovering = Configuration((ONE, TWO, THREE)), {THREE}
+    yard.group.members_settled = False  # so the fourth does not come in meanwhile
+    report = await yard.nodes.ok_to_stop(["n1"])
+    assert (report.ok, report.left) == (False, 1)
+    assert "n3" in report.reasons[0]
+    with pytest.raises(QuorumAtRisk, match=r"without node n2, .* 1 may have no vote .*\(n3\)"):
+        await yard.nodes.remove("n2", force=True, dry_run=False)
+    assert (await yard.nodes.ok_to_stop(["n3"])).ok
+
+
+async def test_both_halves_of_a_change_are_needed(yard: Yard, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While voters change, nothing is decided without most of those of before."""
+    monkeypatch.setattr(node_operations, "_SETTLING_S_MAX", 0.05)
+    yard.group.members, yard.group.members_settled = Configuration((ONE, TWO, THREE, FOUR), (ONE, TWO)), False
+    report = await yard.nodes.ok_to_stop(["n2"])
+    assert (report.ok, report.voters, report.needed, report.left) == (False, 2, 2, 1)
+    assert (await yard.nodes.ok_to_stop(["n3"])).ok
+    yard.group.away = {TWO}
+    with pytest.raises(QuorumAtRisk, match=r"as it is, .* 2 voters and needs 2 .*\(n2\)"):
+        await yard.nodes.remove("n2", force=True, dry_run=False)
+
+
+async def test_what_an_election_has_just_left_is_waited_for(yard: Yard) -> None:
+    """A follower has the first entry of a new leader a moment later: that is no reason to say no."""
+    yard.group.members, yard.group.recovering = Configuration((ONE, TWO, THREE)), {THREE}
+    yard.group.members_settled = False  # so the fourth does not come in meanwhile
+
+    async def catch_up() -> None:
+        await trio.testing.wait_all_tasks_blocked()
+        yard.group.recovering = set()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(catch_up)
+        assert (await yard.nodes.ok_to_stop(["n2"])).ok
+
+
 async def test_names_and_ids(yard: Yard) -> None:
     """A node is found by either; a name that is a number is a name first."""
     yard.plant.do(node(5))
