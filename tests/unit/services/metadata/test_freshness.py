@@ -1,15 +1,19 @@
-"""What a query waits for, by its level and by what is known of the leader."""
+"""What a query waits for, by its level and by what is known of the state's age."""
 
 from collections.abc import Callable
 
 import attrs
 import pytest
+import trio
+import trio.testing
 
 from dwd.model.cluster import ReadLevel
 from dwd.model.ids import ROOT
-from dwd.namespace.commands import SetReadLevel, SetVolumeReadLevel
+from dwd.namespace.commands import Command, SetReadLevel, SetVolumeReadLevel
+from dwd.raft.types import Append, ReadReply
 from dwd.services.metadata.freshness import Freshness
 from tests.unit.namespace.volume import Volume
+from tests.unit.services.ensemble import Ensemble
 
 
 @attrs.define
@@ -17,12 +21,13 @@ class Group:
     """What is known of it, and what was asked."""
 
     alone: bool = False
-    leaderless_s: float = 0.0
+    asked: list[tuple[Callable[[], None], Callable[[], None]]] = attrs.Factory(list)  # done, failed
     leases: list[bool] = attrs.Factory(list)
 
     def when_fresh(self, done: Callable[[], None], failed: Callable[[], None], *, lease: bool = True) -> None:
         """Note it."""
         assert done is not failed
+        self.asked.append((done, failed))
         self.leases.append(lease)
 
 
@@ -36,20 +41,52 @@ def test_a_node_that_is_alone_waits_for_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("level", "silence_s", "waits_for"),
-    [
-        (ReadLevel.STRONG, 0.0, ReadLevel.STRONG),
-        (ReadLevel.QUORUM, 0.0, ReadLevel.QUORUM),
-        (ReadLevel.LOCAL, 9.0, None),
-        (ReadLevel.LOCAL, 11.0, ReadLevel.STRONG),
-        (ReadLevel.EVENTUAL, float("inf"), None),
-    ],
+    ("level", "waits_for"),
+    [(ReadLevel.STRONG, ReadLevel.STRONG), (ReadLevel.QUORUM, ReadLevel.QUORUM), (ReadLevel.EVENTUAL, None)],
 )
-def test_levels(level: ReadLevel, silence_s: float, waits_for: ReadLevel | None) -> None:
-    """LOCAL is bounded by the time since a leader's word; EVENTUAL by nothing."""
+def test_levels(level: ReadLevel, waits_for: ReadLevel | None) -> None:
+    """EVENTUAL is bounded by nothing."""
     volume = Volume()
     volume.do(SetVolumeReadLevel(level))
-    assert _freshness(volume, Group(leaderless_s=silence_s)).level(ROOT) is waits_for
+    assert _freshness(volume, Group()).level(ROOT) is waits_for
+
+
+async def test_local_reads_are_bounded_in_age(autojump_clock: trio.testing.MockClock) -> None:
+    """It counts from the question that was answered last; who reads all the time has the next one asked in time."""
+    volume, group = Volume(), Group()
+    volume.do(SetVolumeReadLevel(ReadLevel.LOCAL))
+    freshness = _freshness(volume, group)
+    assert freshness.level(ROOT) is ReadLevel.STRONG
+    await trio.sleep(1)
+    group.asked.pop()[0]()
+    assert (freshness.level(ROOT), group.asked) == (None, [])
+    await trio.sleep(8)
+    assert (freshness.level(ROOT), freshness.level(ROOT), len(group.asked)) == (None, None, 1)
+    await trio.sleep(1.5)
+    assert freshness.level(ROOT) is ReadLevel.STRONG
+    group.asked.pop()[1]()
+    assert freshness.level(ROOT) is ReadLevel.STRONG
+    group.asked.pop()[0]()
+    assert freshness.level(ROOT) is None
+
+
+async def test_a_follower_that_hears_its_leader_and_lags(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Heartbeats say nothing of how old its state is."""
+    await ensemble.make(3)
+    ensemble.do(Command(2, SetVolumeReadLevel(ReadLevel.LOCAL)))
+    await ensemble.write(1)
+    await ensemble.equal()
+    third = ensemble.machines[3]
+    assert third.state is not None
+    deliver = third.deliver
+    monkeypatch.setattr(third, "deliver", lambda message: isinstance(message, Append) or deliver(message))
+    await ensemble.write(10)
+    freshness = Freshness(third.state, third.running.reads, third.running.standing)
+    assert freshness.level(ROOT) is ReadLevel.STRONG
+    await ensemble.until(lambda: any(isinstance(message, ReadReply) for message in ensemble.seen))
+    assert freshness.level(ROOT) is ReadLevel.STRONG
+    monkeypatch.setattr(third, "deliver", deliver)
+    await ensemble.until(lambda: freshness.level(ROOT) is None)
 
 
 def test_a_directory_has_its_own_level() -> None:
