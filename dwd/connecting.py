@@ -45,7 +45,7 @@ from dwd.services.files.mount_measures import MountMeasures
 from dwd.services.files.mounts import Mounts
 from dwd.services.files.orphans import Orphanage
 from dwd.services.files.reading import FileReader
-from dwd.services.files.reaping import Reaper, holding_nodes
+from dwd.services.files.reaping import Reaper
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.files.storing import FileWriter
 from dwd.services.files.watching import Watching
@@ -177,6 +177,7 @@ class _Serving:
     metadata: Metadata
     segments: Segments
     space: SpaceKeeper
+    away: AwaySessions
     reaper: Reaper
     orphans: Orphanage
     mounts: Mounts
@@ -201,8 +202,8 @@ def _serving(ground: Ground, state: State) -> _Serving:
     measures = MountMeasures(SystemClock(), ground.measure_s)
     mounts = Mounts(identity.volume, metadata, orphans, space, measures, ground.part)
     mounts.tracing = tracing.wanted
-    reaper = Reaper(metadata, partial(holding_nodes, state))
-    return _Serving(metadata, segments, space, reaper, orphans, mounts, tracing)
+    away = AwaySessions(identity.node, metadata, consensus.standing.silence_s)
+    return _Serving(metadata, segments, space, away, Reaper(metadata, away.holding), orphans, mounts, tracing)
 
 
 @attrs.frozen
@@ -265,7 +266,6 @@ def connect(ground: Ground, state: State) -> Node:
     beginning = _join_up(ground, serving, work, led, abroad)
     answering = _answering(ground, serving, work, snapshots, led)
     serving.mounts.problems = answering.administration.problems
-    away = AwaySessions(ground.identity.node, serving.metadata, consensus.standing.silence_s)
     return Node(
         identity=ground.identity,
         consensus=consensus,
@@ -279,7 +279,7 @@ def connect(ground: Ground, state: State) -> Node:
         leading=(
             serving.reaper.run,
             membership.run,
-            away.run,
+            serving.away.run,
             led.authority.run,
             *abroad.of_the_leader,
             *work.of_the_leader,

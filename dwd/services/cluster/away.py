@@ -1,9 +1,10 @@
-"""Sessions of nodes that are away: given up by the leader after a grace, so that what they hold is not held for ever.
+"""Sessions of nodes that are away: they stay, and after a grace hold no orphans, so that none is held for ever.
 
-Rules: a node that is heard of gives up its own mounts itself. The session of a daemon is not given up for being away,
-for what it asked for must still happen once; it ends with its node.
+Rules: a node that is there gives up its own mounts itself. No session is given up because its node is away, for what it
+asked for must still happen once, and its mount goes on when the node is back; it ends with its node.
 """
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -11,6 +12,7 @@ import trio
 
 from dwd.model.ids import NodeId
 from dwd.namespace.commands import CloseSession
+from dwd.services.files.reaping import holding_nodes
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.timing.beats import next_beat
 
@@ -25,23 +27,29 @@ class AwaySessions:
         self._node = node
         self._metadata = metadata
         self._silence_s = silence_s
+        self._leads_since = math.inf
+
+    def holding(self) -> set[NodeId]:
+        """The nodes that an orphan waits for."""
+        patience = trio.current_time() - self._leads_since  # a new leader has heard of nobody yet
+        nodes = holding_nodes(self._metadata.state)
+        return {node for node in nodes if node == self._node or min(patience, self._silence_s(node)) <= _GRACE_S}
 
     async def run(self) -> None:
         """Until cancelled."""
-        began = trio.current_time()
-        while True:
-            await next_beat(_LOOK_S)
-            patience = trio.current_time() - began  # a new leader has heard of nobody yet
-            for session, record in list(self._metadata.state.sessions()):
-                if (
-                    record.node
-                    and record.node != self._node
-                    and self._is_given_up(record.node, patience, record.daemon)
-                ):
-                    await self._metadata.perform(CloseSession(session))
+        self._leads_since = trio.current_time()
+        try:
+            while True:
+                await next_beat(_LOOK_S)
+                await self._close_those_of_the_removed()
+        finally:
+            self._leads_since = math.inf
 
-    def _is_given_up(self, node: NodeId, patience: float, daemon: bool) -> bool:  # noqa: FBT001 - of the record
+    async def _close_those_of_the_removed(self) -> None:
+        for session, record in list(self._metadata.state.sessions()):
+            if record.node and record.node != self._node and not self._is_present(record.node):
+                await self._metadata.perform(CloseSession(session))
+
+    def _is_present(self, node: NodeId) -> bool:
         record = self._metadata.state.find_node(node)
-        if record is None or not record.is_present:
-            return True
-        return not daemon and min(patience, self._silence_s(node)) > _GRACE_S
+        return record is not None and record.is_present

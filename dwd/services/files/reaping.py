@@ -1,7 +1,7 @@
 """Delete inodes that have no name and that no node holds for a mount of its own; on the leader.
 
-Rules: an orphan goes when every node that has sessions in the state has let go of it. A leader begins with knowing
-nothing: nodes say it again.
+Rules: an orphan goes when every node that has sessions in the state has let go of it, or has been away for long. A
+leader begins with knowing nothing: nodes say it again.
 """
 
 from collections import deque
@@ -18,7 +18,7 @@ from dwd.services.metadata.metadata import Metadata
 
 _BATCH: Final = 256  # orphans reaped by one command
 _REST: Final = 2.0  # times what a part of a file with many extents took, before its next one
-_LOOK_S: Final = 1.0  # at orphans that wait for nodes whose sessions may have been closed
+_LOOK_S: Final = 1.0  # at orphans that wait for nodes whose sessions may have been closed, or that stay away
 
 
 def holding_nodes(state: State) -> set[NodeId]:
