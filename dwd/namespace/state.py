@@ -47,7 +47,7 @@ class State:
         self.store = store
         self.index = LogIndex(0)  # of the command in hand
         self.time = 0  # of the command in hand: what it stamps files with
-        self.logged = 0  # when it was logged: this never goes back
+        self.logged = 0  # when it was logged: this goes back only after a clock was far off, and never among regions
         self.session = SessionId(b"")  # that asked for it
         self.origin = NO_REGION  # that shipped it; none: it is ours
         self.writes = 0  # rises with every change: a refusal must leave it alone

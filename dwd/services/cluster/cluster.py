@@ -12,7 +12,7 @@ from typing import Final
 
 import attrs
 
-from dwd.codec.join_token import SECRET_BYTES, JoinToken, encode_token, token_hash
+from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, encode_token, token_hash
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.cluster import Labels, NodeStanding, check_node_name, parse_address
@@ -41,6 +41,7 @@ from dwd.wire.reports_cluster import TokenReport
 
 TOKEN_S_MAX: Final = 30 * 86_400
 _TOKEN_ADDRESSES_MAX: Final = 8
+_LIFE_OFF_MAX: Final = 0.1  # the share of a token's life by which clocks may make it longer or shorter
 _NEVER_MADE: Final = (
     "this cluster has no such token: it was never made here, has expired, or is void since the authority was changed"
 )
@@ -106,10 +107,8 @@ class Cluster:
             parse_address(listen)
         began = self.listening.address is None
         address = await self._listen(listen)
-        secret = secrets.token_bytes(SECRET_BYTES)
-        expires = self.clock.now_ns() + round(expires_s * NS_PER_S)
         try:
-            await self.metadata.perform(PutToken(token_hash(secret), expires))
+            secret, expires = await make_token(self.metadata, self.clock, TokenKind.NODE, expires_s)
         except NamespaceRefusal as refusal:
             if refusal.number == errno.EKEYREJECTED:
                 raise Overloaded(f"{_ROTATING}: make one when that is done") from refusal
@@ -183,6 +182,25 @@ class Cluster:
                 raise BadToken(f"{_ROTATING}: make a new one when that is done")
             if state.find_token(hashed) is None:
                 raise BadToken(_NEVER_MADE)
+
+
+async def make_token(metadata: Metadata, clock: WallClock, kind: TokenKind, life_s: float) -> tuple[bytes, int]:
+    """Its secret, and when it expires: by the leader's clock, which is known here once that has logged something.
+
+    Raises:
+        NamespaceRefusal: none can be made now.
+    """
+    life_ns = round(life_s * NS_PER_S)
+
+    async def put(now: int) -> tuple[bytes, int]:
+        secret = secrets.token_bytes(SECRET_BYTES)
+        await metadata.perform(PutToken(token_hash(secret, kind), now + life_ns))
+        return secret, now + life_ns
+
+    now = clock.now_ns()
+    made = await put(now)
+    logged = metadata.state.logged
+    return made if abs(logged - now) <= life_ns * _LIFE_OFF_MAX else await put(logged)  # nobody is told the first
 
 
 def _check_joiner(request: JoinRequest) -> None:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from dwd.model.checks import invariant
 from dwd.model.errors import NamespaceRefusal, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, NodeId, RequestNumber, SegmentId, SessionId, inode_bucket, segment_id
+from dwd.model.units import NS_PER_S
 from dwd.namespace.commands import (
     CloseSession,
     Command,
@@ -33,6 +34,7 @@ from dwd.services.metadata.numbering import Numbering
 from dwd.services.metadata.routing import Asked, Router
 
 _LABEL = "daemon"
+_STANDSTILL_NS_MAX = 60 * NS_PER_S  # of the time of commands, until this clock has come to that of the last one
 _NONE = RequestNumber(0)
 _NOBODY = SessionId(b"")  # the session of a daemon that is alone
 
@@ -144,7 +146,10 @@ class Metadata:
             operation = replace(operation, number=self._new_numbers(1))
         elif isinstance(operation, TakeNumbers):
             operation = replace(operation, number=self._new_numbers(operation.count))
-        self._time = max(self._time, self._clock.now_ns(), self.state.logged, self.state.volume.clock)
+        now = self._clock.now_ns()
+        self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
+        if self._time - now > _STANDSTILL_NS_MAX:  # some clock was wrong: rather one step back than one time for hours
+            self._time = max(now, self.state.volume.clock)
         return Command(self._time, operation, asked.session, asked.request, asked.answered, asked.stamp)
 
     async def perform(self, operation: Operation, then: Callable[[], None] | None = None) -> Done:

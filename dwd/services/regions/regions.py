@@ -35,14 +35,13 @@ from dwd.model.region import FOUNDER, REGIONS_MAX, RegionId, RegionStanding
 from dwd.model.schedule import minute_of
 from dwd.model.units import MIB, NS_PER_S
 from dwd.namespace import region_rows
-from dwd.namespace.commands import PutToken
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import EnterRegions, FoundRegions, LimitRegion, PutRegion, SpendToken
 from dwd.namespace.regions import next_region
 from dwd.namespace.state import State
 from dwd.ports import WallClock
-from dwd.services.cluster.cluster import TOKEN_S_MAX
+from dwd.services.cluster.cluster import TOKEN_S_MAX, make_token
 from dwd.services.cluster.cluster_ports import Listening
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record
@@ -97,10 +96,8 @@ class Regions:
         await self._found()
         if next_region(self.metadata.state) > REGIONS_MAX:
             raise Overloaded(f"a group has {REGIONS_MAX} regions at most, and those that were removed count")
-        secret = secrets.token_bytes(SECRET_BYTES)
-        expires = self.clock.now_ns() + round(expires_s * NS_PER_S)
         try:
-            await self.metadata.perform(PutToken(token_hash(secret, TokenKind.REGION), expires))
+            secret, expires = await make_token(self.metadata, self.clock, TokenKind.REGION, expires_s)
         except NamespaceRefusal as refusal:
             raise Overloaded("no token can be made now: too many wait, or the authority is being changed") from refusal
         await self.metadata.barrier()

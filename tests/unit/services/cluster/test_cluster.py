@@ -111,6 +111,17 @@ async def test_token_pins_the_cluster() -> None:
     assert report.expires == scene.volume.now // NS_PER_S + 60
 
 
+@pytest.mark.parametrize("off_s", [-7200, 7200])
+async def test_a_token_lasts_by_the_clock_of_the_leader(off_s: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """By that it is judged, whatever the node that was asked takes the time to be."""
+    scene = Scene()
+    await scene.cluster.announce(SETTINGS)
+    monkeypatch.setattr(scene.cluster.clock, "now_ns", lambda: scene.volume.now + off_s * NS_PER_S)
+    report = await scene.cluster.create_token("", 60.0)
+    assert report.expires == scene.volume.now // NS_PER_S + 60
+    assert (await scene.join(decode_token(report.token).secret)).node == TWO
+
+
 async def test_joining() -> None:
     """The node gets its id, its certificate, and all that it must know; a witness does not get the authority's key."""
     scene = Scene()

@@ -1,0 +1,42 @@
+"""The time that a leader gives its commands."""
+
+import attrs
+
+from dwd.model.units import NS_PER_S
+from dwd.namespace.commands import Command, OpenEpoch
+from dwd.services.metadata.metadata import Metadata
+from tests.unit.services.ensemble import Ensemble
+
+NOW = 1_000_000 * NS_PER_S
+HOURS = 7200 * NS_PER_S
+
+
+@attrs.define
+class Clock:
+    """It says what it is set to."""
+
+    now: int = NOW
+
+    def now_ns(self) -> int:
+        """That."""
+        return self.now
+
+
+async def test_a_clock_that_was_far_ahead_does_not_stop_the_time(ensemble: Ensemble) -> None:
+    """Neither an earlier leader's nor its own: every change of hours would have the same. Small steps back wait."""
+    await ensemble.make(1)
+    first, clock = ensemble.machines[1], Clock()
+    assert first.state is not None
+    metadata = Metadata(first.running, first.state, clock)
+
+    async def logged_at(now: int) -> int:
+        clock.now = now
+        await metadata.perform(OpenEpoch())
+        return metadata.state.logged
+
+    ensemble.do(Command(NOW + HOURS, OpenEpoch()))
+    assert [await logged_at(now) for now in (NOW, NOW + 1)] == [NOW, NOW + 1]
+    assert [await logged_at(now) for now in (NOW + HOURS, NOW + 2)] == [NOW + HOURS, NOW + 2]
+    assert await logged_at(NOW - 30 * NS_PER_S) == NOW + 2
+    metadata.state.volume.clock = NOW + HOURS  # among regions, what is later must have the later time
+    assert await logged_at(NOW) == NOW + HOURS
