@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
-from dwd.model.cluster import parse_address
+from dwd.model.cluster import EVERYWHERE, Area, parse_address, parse_area
 from dwd.model.errors import BadConfig
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.protection import parse_protection
@@ -58,6 +58,7 @@ class ServeOptions:
     snapshot_entries: int | None = None  # in a cluster: when a node copies its metadata, so that the log can be short
     snapshot_mib: int | None = None
     snapshot_hours: int | None = None
+    lead_in: Area = EVERYWHERE  # in a cluster: a node that stands there leads, if one can
     existing: bool = False  # never make a volume: it is there, or it can be restored, or the start fails
     strict: bool = True  # bricks and protection were said for this start: an existing volume must be so
     admin_group: str | None = None  # may use the admin socket, to observe
@@ -86,6 +87,7 @@ class ServeOptions:
             "snapshot_entries": None if self.snapshot_entries is None else str(self.snapshot_entries),
             "snapshot_mib": None if self.snapshot_mib is None else str(self.snapshot_mib),
             "snapshot_hours": None if self.snapshot_hours is None else str(self.snapshot_hours),
+            "lead_in": "/".join(self.lead_in.labels) or None,
             "admin_group": self.admin_group,
             "metrics_listen": self.metrics_listen,
             "metrics_token_file": None if self.metrics_token_file is None else str(self.metrics_token_file),
@@ -159,6 +161,7 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     snapshot_entries: int | None = None
     snapshot_mib: int | None = None
     snapshot_hours: int | None = None
+    lead_in: str | None = None
     admin_group: str | None = None
     metrics_listen: str | None = None
     metrics_token_file: str | None = None
@@ -240,6 +243,7 @@ def with_config(given: ServeOptions) -> ServeOptions:
         snapshot_entries=file.snapshot_entries,
         snapshot_mib=file.snapshot_mib,
         snapshot_hours=file.snapshot_hours,
+        lead_in=_read(path, parse_area, file.lead_in) or EVERYWHERE,
         admin_group=given.admin_group or file.admin_group,
         metrics_listen=given.metrics_listen or file.metrics_listen,
         metrics_token_file=None if file.metrics_token_file is None else data / file.metrics_token_file,

@@ -23,6 +23,7 @@ from dwd.beginning import Beginning
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.config import program_version
 from dwd.gateways.mount_services import MountServices
+from dwd.model.cluster import Area
 from dwd.model.ids import BrickId
 from dwd.model.region import LagTarget
 from dwd.model.tiers import Policy
@@ -105,6 +106,7 @@ class Ground:
     measure_s: float  # how often a mount tells what it counts
     tracing: Tracing
     lag_target: LagTarget
+    lead_in: Area
 
     @property
     def identity(self) -> VolumeIdentity:
@@ -257,7 +259,7 @@ def connect(ground: Ground, state: State) -> Node:
     serving = _serving(ground, state)
     work = _background(ground, serving)
     snapshots = Snapshots(consensus, partial(open_snapshot, ground.folder.store))
-    membership = Membership(consensus, peering, serving.metadata, serving.mounts.share)
+    membership = Membership(consensus, peering, serving.metadata, serving.mounts.share, ground.lead_in)
     abroad = connect_regions(
         *(ground.identity, consensus, peering, serving.metadata, serving.segments, serving.space, serving.mounts),
         *(snapshots, KeptFiles(ground.folder.path), partial(open_snapshot, ground.folder.store), ground.lag_target),

@@ -113,10 +113,11 @@ async def _build(
     """Apply the log over the store, and connect the services."""
     store, recovery, policy = opened.store, opened.recovery, options.policy
     made_with = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE else None
-    group = Group(identity.node, made_with, lease_ns=LEASE_NS)
+    peering = Peering(folder.path, identity, SystemClock())
+    patience = 0 if peering.stands_in(options.lead_in) else 1
+    group = Group(identity.node, made_with, patience=patience, lease_ns=LEASE_NS)
     raft = RaftNode(group, recovery, store.applied_index, secrets.randbelow)
     state = State(store)
-    peering = Peering(folder.path, identity, SystemClock())
     shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
     reach = ReachFile(folder.reach)
     replicas = Replicas(peering.others, peering.others, BootClock(), shelf, options.snapshot_policy, reach=reach)
@@ -131,6 +132,7 @@ async def _build(
         options.measure_s,
         Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
         options.lag_target,
+        options.lead_in,
     )
     node = connect(ground, state)
     if consensus.alone:

@@ -14,6 +14,7 @@ from dwd.adapters.others import OtherRegions, Others
 from dwd.codec.join_token import JoinToken
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
+from dwd.model.cluster import Area
 from dwd.model.errors import BadRequest, BrickFault, DwError, NotAMember, NotLeader
 from dwd.model.ids import InodeNumber, NodeId, SegmentId, ShardIndex
 from dwd.namespace.records import BrickRecord
@@ -56,6 +57,15 @@ class Peering:
     def is_member(self) -> bool:
         """Whether this node is one of a cluster, if only of one node yet."""
         return self._side is not None or (self._data / _FOLDER).is_dir()
+
+    def stands_in(self, area: Area) -> bool:
+        """Whether this node does; one that is alone stands everywhere. Raises CorruptIdentity, FormatTooNew."""
+        if not self.is_member:
+            return True
+        from dwd.adapters.cluster_folder import ClusterFolder  # noqa: PLC0415 - see above
+
+        settings = ClusterFolder(self._data).settings()
+        return area.holds(settings.region, settings.zone, settings.rack)
 
     def bind(self, ours: Ours) -> None:
         """Name what the others have to do with; a node of a cluster can reach them from now on.

@@ -72,6 +72,28 @@ class Labels:
 
 
 @attrs.frozen
+class Area:
+    """A region, a zone of one, or a rack of that; without any label, everywhere."""
+
+    labels: tuple[str, ...] = ()
+
+    def holds(self, region: str, zone: str, rack: str) -> bool:
+        """Whether a node that stands there is in it."""
+        return (region, zone, rack)[: len(self.labels)] == self.labels
+
+
+EVERYWHERE: Final = Area()
+
+
+def parse_area(text: str) -> Area:
+    """Read REGION, REGION/ZONE or REGION/ZONE/RACK. Raises BadConfig."""
+    labels = tuple(text.split("/"))
+    if len(labels) > len(attrs.fields(Labels)) or not all(map(_NAME.fullmatch, labels)):
+        raise BadConfig(f"place {text!r} is not REGION, REGION/ZONE or REGION/ZONE/RACK, as `dwd node ls` has them")
+    return Area(labels)
+
+
+@attrs.frozen
 class Address:
     """A host and a port."""
 

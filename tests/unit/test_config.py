@@ -39,6 +39,8 @@ def test_the_file_fills_what_was_left_open(tmp_path: Path) -> None:
         ("bricks = 2\nbrick_paths = ['a']\n", "not both"),
         ("protection = 'RAID0'\n", "RAID0"),
         ("metadata_mirrors = -1\n", "metadata mirrors = -1"),
+        ("lead_in = 'eu/a/r1/n1'\n", "REGION/ZONE/RACK"),
+        ("lead_in = 'eu/'\n", "'eu/'"),
         ("protection =\n", "line 1"),
         ("bricks = 2\nbricks = 3\n", "line 2"),
         ("a = '\udcff'\n", "utf-8"),

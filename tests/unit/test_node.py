@@ -1,15 +1,19 @@
 """A node as it is opened from its data folder."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from dwd.config import ServeOptions
+from dwd import founding
+from dwd.config import ServeOptions, with_config
 from dwd.model.errors import Refusal
 from dwd.model.ids import LogIndex
 from dwd.namespace.outcomes import Done
 from dwd.node import open_node
+from dwd.raft.node import RaftNode
 from dwd.services.consensus.replicas import NOBODY
+from dwd.wire.verbs_cluster import InitRequest
 
 
 async def test_a_replica_that_differed_does_not_start_again(tmp_path: Path) -> None:
@@ -26,3 +30,17 @@ async def test_a_replica_that_differed_does_not_start_again(tmp_path: Path) -> N
     (options.data / "diverged").unlink()
     async with open_node(options):
         pass
+
+
+@pytest.mark.parametrize(("lead_in", "patience"), [("eu", 0), ("eu/b", 1)])
+async def test_who_stands_elsewhere_lets_others_stand_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lead_in: str, patience: int
+) -> None:
+    """By its labels, from its first start on."""
+    made = Mock(wraps=RaftNode)
+    monkeypatch.setattr("dwd.node.RaftNode", made)
+    (tmp_path / "dwd.toml").write_text(f'bricks = 1\nlead_in = "{lead_in}"\n')
+    options = with_config(ServeOptions(tmp_path))
+    founding.init(options, InitRequest(name="a", listen="127.0.0.1:7420", region="eu", zone="a"))
+    async with open_node(options):
+        assert made.call_args.args[0].patience == patience

@@ -1,7 +1,8 @@
 """The leader makes the group follow the nodes' records: learners, voters, those who leave, and who should not lead.
 
 Rules: it runs on the leader, one change at a time; what a leader leaves half-way the next one finishes, for all that is
-wanted stands in the records. A change that is refused is tried again, and said.
+wanted stands in the records. A change that is refused is tried again, and said. A leader that does not stand
+where the lead is wanted hands over when a node there has been fit for a while: one that comes and goes gets nothing.
 """
 
 import logging
@@ -12,14 +13,15 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import EVERYWHERE, Area, NodeStanding
 from dwd.model.errors import NotLeader, Refusal
+from dwd.model.ids import NodeId
 from dwd.model.topology import Standing
 from dwd.namespace.commands import CloseSession, PutNode
 from dwd.namespace.records import NodeRecord
 from dwd.raft.configuration import ChangeKind
 from dwd.services.cluster.cluster_ports import RaftGroup, Reach
-from dwd.services.cluster.membership_plan import Step, find_heir, plan_step, seen_from
+from dwd.services.cluster.membership_plan import Step, find_heir, find_preferred, plan_step, seen_from
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import put
 from dwd.services.timing.beats import until_next_beat
@@ -34,6 +36,7 @@ _WORDS: Final = {
 _IDLE_S: Final = 1.0
 _BUSY_S: Final = 0.1  # between looks at a learner that catches up, or at a change under way
 _HAND_OVER_S_MAX: Final = 5.0  # then it is asked again
+_FIT_S: Final = 10.0  # also between two attempts: changes wait during each
 _STEP_DOWN_S_MAX: Final = 1.2  # two election time-outs: by then the others have elected somebody themselves
 
 
@@ -41,13 +44,20 @@ class Membership:
     """One task of the node that leads."""
 
     def __init__(
-        self, group: RaftGroup, reach: Reach, metadata: Metadata, before_growing: Callable[[], Awaitable[None]]
+        self,
+        group: RaftGroup,
+        reach: Reach,
+        metadata: Metadata,
+        before_growing: Callable[[], Awaitable[None]],
+        lead_in: Area = EVERYWHERE,
     ) -> None:
         """`before_growing` is awaited before the first other node becomes a member: nobody may cache alone any more."""
         self._group = group
         self._reach = reach
         self._metadata = metadata
         self._before_growing = before_growing
+        self._lead_in = lead_in
+        self._unfit_at = 0.0  # when there was last no node to prefer
         self._wake = trio.Event()
         self.stepped = trio.Event()  # set, and replaced, when something may have been done
         self.problem = ""  # what stands in the way
@@ -58,6 +68,7 @@ class Membership:
 
     async def run(self) -> None:
         """Until cancelled: this node leads no more."""
+        self._unfit_at = trio.current_time()
         while True:
             self._wake = trio.Event()
             busy = await self._step_or_say_why_not()
@@ -82,12 +93,14 @@ class Membership:
             return True
         step = self._plan()
         if step.hand_over_to is not None:
-            await self._hand_over(step)
+            await self._hand_over(step.hand_over_to)
         elif step.changes:
             if step.grows:
                 await self._before_growing()
             group.change(step.changes)
             _log.info("members: %s", ", ".join(f"node {one.node} {_WORDS[one.kind]}" for one in step.changes))
+        elif not step.gone and self._lead_in != EVERYWHERE:
+            await self._prefer()
         for node in step.gone:
             await self._remove(node)
         return bool(step.changes or step.gone or group.members.learners)
@@ -96,10 +109,19 @@ class Membership:
         seen = seen_from(self._group, self._reach)
         return plan_step(self._metadata.state.nodes(), self._group.members, seen)
 
-    async def _hand_over(self, step: Step) -> None:
-        if step.hand_over_to is None:
-            return
-        self._group.transfer(step.hand_over_to)
+    async def _prefer(self) -> None:
+        group, now = self._group, trio.current_time()
+        known = {node.id: node for node in self._metadata.state.nodes()}
+        heir = find_preferred(known, group.members, seen_from(group, self._reach), self._lead_in)
+        if heir is None:
+            self._unfit_at = now
+        elif now - self._unfit_at >= _FIT_S:
+            _log.info("node %d is to lead: it stands in %s", heir, "/".join(self._lead_in.labels))
+            await self._hand_over(heir)
+            self._unfit_at = trio.current_time()
+
+    async def _hand_over(self, heir: NodeId) -> None:
+        self._group.transfer(heir)
         with trio.move_on_after(_HAND_OVER_S_MAX):
             while self._group.leads:
                 await self._group.changed.wait()

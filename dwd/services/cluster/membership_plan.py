@@ -10,7 +10,7 @@ from typing import Final
 
 import attrs
 
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import Area, NodeStanding
 from dwd.model.ids import NodeId
 from dwd.namespace.records import NodeRecord
 from dwd.raft.configuration import ChangeKind, Configuration, MemberChange
@@ -83,6 +83,12 @@ def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: 
         and lag <= PROMOTE_LAG_MAX
     }
     return min(lags, key=lambda id_: (lags[id_], id_), default=None)
+
+
+def find_preferred(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: Seen, area: Area) -> NodeId | None:
+    """An heir that stands where the lead is wanted, if the leader does not."""
+    there = {id_: node for id_, node in known.items() if area.holds(node.region, node.zone, node.rack)}
+    return None if seen.leader in there else find_heir(there, members, seen)
 
 
 def _is_ready(node: NodeRecord | None, seen: Seen) -> bool:

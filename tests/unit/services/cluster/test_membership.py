@@ -5,8 +5,9 @@ from typing import cast
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeStanding, parse_area
 from dwd.model.errors import NotSafe, Overloaded
 from dwd.model.ids import BrickId, NodeId, SessionId
 from dwd.model.topology import Standing
@@ -63,6 +64,40 @@ async def test_one_becomes_three() -> None:
     assert stage.group.members == Configuration((ONE, TWO, THREE))
     assert not await stage.service.step()
     assert len(stage.grown) == 1
+
+
+async def test_the_lead_goes_where_it_is_wanted(autojump_clock: trio.testing.MockClock) -> None:
+    """When a node there has been fit for a while, and not at once again if it did not take it."""
+    stage = Stage(ONE, TWO, THREE, nodes=2)
+    stage.volume.do(replace(node(3), region="eu", zone="a"))
+    metadata, group = cast("Metadata", DirectMetadata(stage.volume)), stage.group
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(Membership(group, group, metadata, stage.before_growing, parse_area("eu/a")).run)
+        for away in ({THREE}, set(), {THREE}, set()):
+            group.away = away
+            await trio.sleep(7)
+        assert group.leader == ONE
+        group.takes_the_lead = False
+        await trio.sleep(5)
+        group.takes_the_lead = True
+        await trio.sleep(10)
+        assert group.leader == ONE
+        with trio.fail_after(6):
+            await group.changed.wait()
+        assert group.leader == THREE
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("place", ["eu", "eu/a", "us"])
+async def test_the_lead_stays(place: str, autojump_clock: trio.testing.MockClock) -> None:
+    """Where it is wanted, and where nobody stands in that place."""
+    stage = Stage(ONE, TWO, nodes=0)
+    for number in (1, 2):
+        stage.volume.do(replace(node(number), region="eu", zone="a"))
+    metadata, group = cast("Metadata", DirectMetadata(stage.volume)), stage.group
+    with trio.move_on_after(60):
+        await Membership(group, group, metadata, stage.before_growing, parse_area(place)).run()
+    assert group.leader == ONE
 
 
 async def test_removal_is_finished_by_whoever_leads() -> None:
