@@ -70,14 +70,15 @@ def test_what_should_happen_happens() -> None:
 
 
 @pytest.mark.slow
-def test_new_seeds() -> None:
+def test_new_seeds(capsys: pytest.CaptureFixture[str]) -> None:
     """As many seeds as DWFS_TEST_SIM_S (60) seconds allow, others in every run; they are named, to be run again."""
     first = time.time_ns() // 1_000_000_000 * 1_000
     until = time.monotonic() + _SECONDS
     reports: list[Report] = []
     while time.monotonic() < until:
         reports.append(simulate(first + len(reports)))
-    sys.stdout.write(f"\nscripts/sim --seeds {first}..{reports[-1].seed}\n")
+    with capsys.disabled():  # else they are shown only when one fails
+        sys.stdout.write(f"\nscripts/sim --seeds {first}..{reports[-1].seed}\n")
     assert_well(reports)
 
 
