@@ -143,3 +143,34 @@ def test_an_embedded_node_grows_while_it_is_used(clusters: Callable[[], Cluster]
     assert (path / "after").read_text() == "after"
     for mounted in (path, other):  # a node of an older version would stop at the command
         assert renameat2(mounted / "after", mounted / "moved", WHITEOUT) == errno.EINVAL
+    wait_until(lambda: first.ask("node ok-to-stop", "1", check=False).get("ok"), "no byte needs the first node", 60)
+
+
+def test_the_leader_is_drained_taken_back_and_removed(clusters: Callable[[], Cluster]) -> None:
+    """While it works, and another node's mount is in use: nothing fails, and all is there without it."""
+    cluster = clusters()
+    cluster.begin(3, "--protection", "Replica2")
+    going = cluster.leader()
+    assert going is not None
+    asker = next(machine for machine in cluster.machines if machine is not going)
+    path, contents = asker.mount(), [bytes([number]) * 300_000 for number in range(8)]
+    wait_until(lambda: sum(one["state"] == "online" for one in going.ask("brick ls")["bricks"]) == 6, "all bricks work")
+    for number, content in enumerate(contents):
+        (path / str(number)).write_bytes(content)
+    assert asker.ask("node drain", going.name)["standing"] == "draining"
+    wait_until(lambda: cluster.leader(asker) not in {going, None}, "another leads", 30)
+    assert asker.ask("node undrain", going.name)["standing"] == "active"
+    wait_until(lambda: all(node["connected"] for node in cluster.members(asker)), "the new leader has heard all")
+    asker.ask("node transfer", going.name)
+    assert asker.ask("node drain", going.name)["standing"] == "draining"
+    (path / "meanwhile").write_bytes(contents[0])
+
+    def is_removed() -> bool:
+        return asker.ask("node remove", "--yes", going.name, check=False).get("standing") == "removed"
+
+    wait_until(is_removed, "it is empty, and removed", 60)
+    assert {node["name"] for node in cluster.members(asker)} == {one.name for one in cluster.machines} - {going.name}
+    going.stop()
+    asker.unmount()  # nothing stays in the kernel's cache
+    asker.mount()
+    assert [(path / name).read_bytes() for name in (*"01234567", "meanwhile")] == [*contents, contents[0]]
