@@ -23,6 +23,7 @@ from dwd.beginning import Beginning
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.config import ServeOptions, program_version
 from dwd.gateways.mount_services import MountServices
+from dwd.model.cluster import Area
 from dwd.model.ids import BrickId
 from dwd.model.region import LagTarget
 from dwd.model.topology import Level
@@ -44,7 +45,7 @@ from dwd.services.files.mount_measures import MountMeasures
 from dwd.services.files.mounts import Mounts
 from dwd.services.files.orphans import Orphanage
 from dwd.services.files.reading import FileReader
-from dwd.services.files.reaping import Reaper, holding_nodes
+from dwd.services.files.reaping import Reaper
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.files.storing import FileWriter
 from dwd.services.files.watching import Watching
@@ -103,6 +104,7 @@ class Ground:
     measure_s: float  # how often a mount tells what it counts
     tracing: Tracing
     lag_target: LagTarget
+    lead_in: Area
 
     @property
     def identity(self) -> VolumeIdentity:
@@ -175,6 +177,7 @@ class _Serving:
     metadata: Metadata
     segments: Segments
     space: SpaceKeeper
+    away: AwaySessions
     reaper: Reaper
     orphans: Orphanage
     mounts: Mounts
@@ -199,8 +202,8 @@ def _serving(ground: Ground, state: State) -> _Serving:
     measures = MountMeasures(SystemClock(), ground.measure_s)
     mounts = Mounts(identity.volume, metadata, orphans, space, measures, ground.part)
     mounts.tracing = tracing.wanted
-    reaper = Reaper(metadata, partial(holding_nodes, state))
-    return _Serving(metadata, segments, space, reaper, orphans, mounts, tracing)
+    away = AwaySessions(identity.node, metadata, consensus.standing.silence_s)
+    return _Serving(metadata, segments, space, away, Reaper(metadata, away.holding), orphans, mounts, tracing)
 
 
 @attrs.frozen
@@ -254,7 +257,7 @@ def connect(ground: Ground, state: State) -> Node:
     serving = _serving(ground, state)
     work = _background(ground, serving)
     snapshots = Snapshots(consensus, partial(open_snapshot, ground.folder.store))
-    membership = Membership(consensus, peering, serving.metadata, serving.mounts.share)
+    membership = Membership(consensus, peering, serving.metadata, serving.mounts.share, ground.lead_in)
     abroad = connect_regions(
         *(ground.identity, consensus, peering, serving.metadata, serving.segments, serving.space, serving.mounts),
         *(snapshots, KeptFiles(ground.folder.path), partial(open_snapshot, ground.folder.store), ground.lag_target),
@@ -263,7 +266,6 @@ def connect(ground: Ground, state: State) -> Node:
     beginning = _join_up(ground, serving, work, led, abroad)
     answering = _answering(ground, serving, work, snapshots, led)
     serving.mounts.problems = answering.administration.problems
-    away = AwaySessions(ground.identity.node, serving.metadata, consensus.standing.silence_s)
     return Node(
         identity=ground.identity,
         consensus=consensus,
@@ -277,7 +279,7 @@ def connect(ground: Ground, state: State) -> Node:
         leading=(
             serving.reaper.run,
             membership.run,
-            away.run,
+            serving.away.run,
             led.authority.run,
             *abroad.of_the_leader,
             *work.of_the_leader,

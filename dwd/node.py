@@ -7,6 +7,7 @@ import logging
 import secrets
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import msgspec
 import trio
@@ -14,6 +15,7 @@ import trio
 from dwd.adapters.brick_directory import BrickDirectory
 from dwd.adapters.brick_places import BrickPlaces
 from dwd.adapters.data_folder import DataFolder
+from dwd.adapters.diverged_file import check_not_diverged, mark_diverged
 from dwd.adapters.metadata_opening import OpenMetadata, open_metadata
 from dwd.adapters.metadata_search import Found, find_volume
 from dwd.adapters.reach_file import ReachFile
@@ -56,6 +58,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
     async with AsyncExitStack() as stack:
         folder = DataFolder.open(options.data)
         stack.callback(folder.close)
+        check_not_diverged(folder.path)
         found = find_volume(options.data, options.brick_paths) or _begun(folder, planned, options)
         identity = found.identity
         if found.held is not None and options.strict:
@@ -111,14 +114,16 @@ async def _build(
     """Apply the log over the store, and connect the services."""
     store, recovery, policy = opened.store, opened.recovery, options.policy
     made_with = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE else None
-    group = Group(identity.node, made_with, lease_ns=LEASE_NS)
+    peering = Peering(folder.path, identity, SystemClock())
+    patience = 0 if peering.stands_in(options.lead_in) else 1
+    group = Group(identity.node, made_with, patience=patience, lease_ns=LEASE_NS)
     raft = RaftNode(group, recovery, store.applied_index, secrets.randbelow)
     state = State(store)
-    peering = Peering(folder.path, identity, SystemClock())
     shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
     reach = ReachFile(folder.reach)
     replicas = Replicas(peering.others, peering.others, BootClock(), shelf, options.snapshot_policy, reach=reach)
     consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
+    consensus.hashes.mark = partial(mark_diverged, folder.path)
     consensus.start()
     level = Level.NODE if options.failure_domain is None and peering.is_member else policy.level
     places = BrickPlaces(folder, identity, opened.mirrors.identity_changed)
@@ -128,6 +133,7 @@ async def _build(
         options.measure_s,
         Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
         options.lag_target,
+        options.lead_in,
     )
     node = connect(ground, state)
     if consensus.alone:

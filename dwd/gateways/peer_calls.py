@@ -56,8 +56,8 @@ class CallServices:
     let_go: Callable[[NodeId, tuple[InodeNumber, ...]], None]
     found_damaged: Callable[[tuple[tuple[SegmentId, ShardIndex], ...]], None]
     snapshot_chunk: Callable[[bytes, int], Awaitable[bytes]]
-    state_hash: Callable[[LogIndex], bytes]
-    judge_state: Callable[[LogIndex, bytes], None]
+    state_hash: Callable[[LogIndex], bytes | None]  # None: not yet
+    judge_state: Callable[[LogIndex, bytes, tuple[NodeId, ...]], None]
     admin: Callable[[str, bytes], Awaitable[bytes]]
     tracing: Tracing
     authority_standing: Callable[[], Awaitable[AuthorityStanding]]
@@ -121,9 +121,10 @@ class CallServing:
                 case FoundDamaged():
                     services.found_damaged(request.shards)
                 case AskStateHash():
-                    reply = StateHash(services.state_hash(request.end))
+                    digest = services.state_hash(request.end)
+                    reply = StateHash(digest or b"", to_come=digest is None)
                 case JudgedState():
-                    services.judge_state(request.end, request.digest)
+                    services.judge_state(request.end, request.digest, request.odd)
                 case RenewRequest():
                     reply = Renewed(self._issuer.issue(self._node, request.csr))
                 case _:
