@@ -119,7 +119,7 @@ BRICK_EJECTED: Final = _code(
     "`dwd brick replace ID FOLDER`, or `dwd brick drain ID --cancel` if its disk is sound.",
 )  # fmt: skip
 BRICKS_FULL: Final = _code(
-    "BRICKS_FULL", Severity.WARNING, "bricks are full, so what is written gets less protection",
+    "BRICKS_FULL", Severity.WARNING, "bricks are full, so what is written gets a narrower mode",
     "Delete files, or `dwd brick add FOLDER`.",
 )  # fmt: skip
 PROTECTION_FALLBACK: Final = _code(

@@ -5,7 +5,7 @@ descriptors that are still open do not count. Every brick is looked at each seco
 once after an error; one that is gone comes back only with the same uuid. A disk may hang at any call: threads make all.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
 from typing import Final, TypeVar
 
@@ -15,6 +15,7 @@ import trio
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing
 from dwd.model.ids import BrickId, NodeId
+from dwd.model.protection import Protection
 from dwd.model.topology import Domain, Level, Standing, parse_domain
 from dwd.namespace.records import BrickRecord
 from dwd.placement.capacity import reserve_bytes
@@ -148,6 +149,11 @@ class Bricks:
         """Bricks that would take new shards, and have only their reserve left."""
         takers = (number for number, place in self._places.items() if _takes_new(place))
         return [number for number in takers if not _has_room(self._left(self._places[number]), within_reserve=False)]
+
+    def margin_due(self, wanted: Protection, avoided: Collection[BrickId] = ()) -> int:
+        """How many of a new segment's shards may be lost: fewer than is wanted for want of bricks, never of room."""
+        takers = {number for number, place in self._places.items() if _takes_new(place) and number not in avoided}
+        return max(0, min(wanted.m, len(takers.union(self.full())) - 1))
 
     def domain(self, number: BrickId) -> str:
         """The failure domain of a brick that is known."""

@@ -150,13 +150,13 @@ class SpaceKeeper:
     def _count(self) -> None:
         """What fits at the strongest protection that the bricks with room allow now, which is what write() takes.
 
-        Where no brick takes anything, and not for want of room, the volume is not full: the figure stays, and who
-        stores is told what is wrong with the bricks.
+        Nothing fits where too few have room for the margin. Where no brick takes anything, and not for want of room,
+        the volume is not full: the figure stays, and who stores is told what is wrong with the bricks.
         """
-        rooms = self._bricks.rooms()
-        takers = [candidate for candidate in self._bricks.writable() if candidate.brick in rooms]
-        if not takers:
-            self._available = 0 if self._bricks.full() else self._available
-            return
-        fitting = Chooser(takers).fitting(self._protection)
-        self._available = capacity([rooms[taker.brick] for taker in takers], fitting).free
+        rooms, writable = self._bricks.rooms(), self._bricks.writable()
+        takers = [candidate for candidate in writable if candidate.brick in rooms]
+        if self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
+            self._available = 0
+        elif takers:
+            fitting = Chooser(takers).fitting(self._protection)
+            self._available = capacity([rooms[taker.brick] for taker in takers], fitting).free

@@ -135,6 +135,7 @@ class SegmentWriter:
         self, segment: SegmentId, wanted: Protection, margin: int, avoided: set[BrickId], *, full: bool
     ) -> _Placement:
         """Choose bricks with room; when too few have, into the reserve, which compaction lives on."""
+        margin = max(margin, self._bricks.margin_due(wanted, avoided))
         for within_reserve in (False, True):
             candidates = [
                 candidate

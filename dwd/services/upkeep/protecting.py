@@ -137,9 +137,10 @@ class Protecting:
     # ---- what status asks ----
 
     def now(self, wanted: Protection) -> Protection:
-        """What is written gets at this moment; the wanted one if there is no brick at all."""
-        chooser = Chooser(self.register.bricks.writable())
-        return chooser.fitting(wanted) if chooser.bricks else wanted
+        """What is written gets at this moment; the wanted one if nothing can be written."""
+        bricks = self.register.bricks
+        chooser = Chooser(bricks.writable())
+        return chooser.fitting(wanted) if chooser.bricks > bricks.margin_due(wanted) else wanted
 
     def conversions(self) -> tuple[ConversionProgress, ...]:
         """All that are not done."""

@@ -245,9 +245,9 @@ async def test_figures_are_younger_where_room_is_short(
 
 
 async def test_a_brick_that_comes_back_counts_at_once(tmp_path: Path, disks: Disks) -> None:
-    """The other is full, and nobody has measured since."""
-    disks.free[1] = 0
-    bricks, _ = make(tmp_path, 2)
+    """Of the others one is full, so there was no room for two copies; and nobody has measured since."""
+    disks.free.update({1: 0, 3: 4 * GIB})
+    bricks, _ = make(tmp_path, 3)
     (tmp_path / "2").rename(tmp_path / "aside")
     assert not await bricks.inspect(TWO)
     space = await keeper(bricks, disks)

@@ -44,6 +44,20 @@ async def test_compaction_never_weakens_what_is_safe(plant: Plant) -> None:
     await plant.check_bytes()
 
 
+async def test_full_bricks_cost_new_data_width_and_never_margin(plant: Plant) -> None:
+    """With one roomy brick left it used to be written as one copy."""
+
+    async def written(free: int, bricks: range) -> Protection:
+        for brick in bricks:
+            plant.bricks._places[BrickId(brick)].room = BrickSpace(100 * GIB, free, brick)
+        return (await plant.write(plant.make(b"%d" % plant.state.index))).protection
+
+    assert await written(0, range(1, 3)) == Protection(2, 2)
+    assert await written(MIB, range(3, 6)) == Protection(2, 2)  # in the reserve: it was let in before they filled
+    with pytest.raises(NoSpace, match="need 3"):
+        await written(0, range(3, 5))
+
+
 async def test_rot_in_three_shards_at_three_places(plant: Plant) -> None:
     """No four shards are whole, but five are at each place."""
     number = plant.make(b"file")
