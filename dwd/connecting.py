@@ -1,7 +1,7 @@
 """The services of a node, connected; here, and in node, beginning and peer_side, alone do adapters meet them."""
 
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 
 import attrs
@@ -13,7 +13,6 @@ from dwd.adapters.brick_places import BrickPlaces
 from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.folder_room import room_of
 from dwd.adapters.kept_files import KeptFiles
-from dwd.adapters.metadata_mirrors import MetadataMirrors
 from dwd.adapters.metadata_opening import OpenMetadata
 from dwd.adapters.mute_file import MuteFile
 from dwd.adapters.sqlite_snapshot import open_snapshot
@@ -80,11 +79,10 @@ from dwd.services.watch.logins import Logins
 from dwd.services.watch.measuring import Measuring
 from dwd.services.watch.noticing import every_symptom
 from dwd.services.watch.overview import Overview
+from dwd.services.watch.symptoms import lost_mirror_symptoms
 from dwd.services.watch.tracing import Tracing
 from dwd.serving import Answering
 from dwd.serving_cluster import ClusterServices, served_for_peers
-from dwd.wire import health
-from dwd.wire.health import Symptom
 
 _CATCH_UP_S = 0.05  # before a follower reads again what its state may be too old for
 
@@ -218,6 +216,7 @@ class _Background:
     garbage: GarbageCollector
     converter: Converter
     ejector: Ejector
+    mirroring: Mirroring
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -236,17 +235,20 @@ def _background(ground: Ground, serving: _Serving) -> _Background:
     damage = DamageReports(metadata.state, ground.part.leads, healer.damaged, ground.peering.tell_damage)
     segments.on_damage = damage.damaged
     refitter = Refitter(metadata, segments, repacker, pacer)
-    period_s = ground.policy.scrub_days * DAY_S
+    scrubber = Scrubber(metadata, segments, refitter, pacer, SystemClock(), period_s=ground.policy.scrub_days * DAY_S)
+    mirroring = Mirroring(ground.consensus, metadata.state, ground.opened.mirrors)
+    scrubber.at_the_end.append(mirroring.scrub)
     return _Background(
         pacer=pacer,
         repacker=repacker,
         healer=healer,
         damage=damage,
         mover=Mover(metadata, segments, rehousing),
-        scrubber=Scrubber(metadata, segments, refitter, pacer, SystemClock(), period_s=period_s),
+        scrubber=scrubber,
         garbage=GarbageCollector(metadata, segments, serving.space, claims, ground.part),
         converter=Converter(metadata, segments, repacker, pacer, partial(open_snapshot, ground.folder.store)),
         ejector=Ejector(metadata, ground.bricks, ground.identity.protection),
+        mirroring=mirroring,
     )
 
 
@@ -275,7 +277,7 @@ def connect(ground: Ground, state: State) -> Node:
         orphans=serving.orphans,
         damage=work.damage,
         space=serving.space,
-        mirroring=Mirroring(consensus, ground.opened.mirrors),
+        mirroring=work.mirroring,
         leading=(
             serving.reaper.run,
             membership.run,
@@ -404,7 +406,7 @@ def _answering(
     watched = Health(symptoms, MuteFile(folder.path), SystemClock())
     return Answering(
         administration,
-        Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot),
+        Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot, work.mirroring.verify),
         BrickOperations(register, mover, snapshots, rate, lambda: ground.opened.wal.counting),
         BrickReplacing(register, mover, healer, snapshots, room_of, rate),
         Questions(register, healer, snapshots, rate),
@@ -433,16 +435,11 @@ def _answering(
 
 
 def _facts(ground: Ground) -> NodeFacts:
-    mirrors, peering = ground.opened.mirrors, ground.peering
     return NodeFacts(
         identity=ground.identity,
         version=program_version(),
         pid=os.getpid(),
         started=trio.current_time(),
         wal_bytes=ground.folder.wal_bytes,
-        metadata_symptoms=lambda: (*_mirror_symptoms(mirrors), *peering.symptoms()),
+        metadata_symptoms=lambda: (*lost_mirror_symptoms(ground.opened.mirrors.problems), *ground.peering.symptoms()),
     )
-
-
-def _mirror_symptoms(mirrors: MetadataMirrors) -> Iterator[Symptom]:
-    return (Symptom(health.METADATA_MIRRORS, "metadata", text) for text in mirrors.problems)

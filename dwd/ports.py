@@ -5,7 +5,7 @@ Refusal that it names), never a bare OSError.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Protocol
+from typing import Literal, Protocol
 
 import attrs
 
@@ -207,6 +207,15 @@ class MirrorPlan:
     renew: tuple[BrickId, ...] = ()  # their logs have grown long: a new snapshot is due
 
 
+@attrs.frozen
+class Rot:
+    """Damage on a brick in what is no shard."""
+
+    brick: BrickId
+    what: Literal["mirror", "superblock"]
+    detail: str
+
+
 class Mirrors(Protocol):
     """The copies of log and state store on bricks (DESIGN D5). What fails is given up, said, and tried again later.
 
@@ -215,6 +224,9 @@ class Mirrors(Protocol):
 
     def survey(self) -> MirrorPlan:
         """Look at every brick. Blocks."""
+
+    def verify(self, *, mend: bool) -> list[Rot]:
+        """Read all mirrors and superblocks. Blocks. A mirror is mended by joining anew: the next survey() says so."""
 
     def leave(self, brick: BrickId) -> None:
         """End a mirror that is not wanted there any more. Never blocks."""

@@ -11,7 +11,14 @@ from pathlib import Path
 from typing import Final
 
 from dwd.adapters.brick_faults import brick_errors
-from dwd.adapters.durable_files import create_file, make_directories, replace_file, sync_directory, sync_names
+from dwd.adapters.durable_files import (
+    create_file,
+    forget_cached,
+    make_directories,
+    replace_file,
+    sync_directory,
+    sync_names,
+)
 from dwd.codec.page import PAGE_BYTES
 from dwd.codec.superblock import Superblock, decode_superblock, encode_superblock
 from dwd.model.errors import BrickFault, FormatTooNew, NoSpace, VolumeMismatch
@@ -118,6 +125,14 @@ def probe_brick(path: Path, expected: Superblock) -> None:
 
 def load_superblock(path: Path) -> Superblock:
     """Read both copies; mend one from the other."""
+    superblock, damaged = examine_superblock(path)
+    for copy in damaged:
+        _mend(path, copy, superblock)
+    return superblock
+
+
+def examine_superblock(path: Path) -> tuple[Superblock, dict[str, str]]:
+    """What the copies say, and what is wrong with one that is damaged, by its name. Changes nothing."""
     if not path.is_dir():
         raise BrickFault(f"brick {path}: there is no such folder; mount its disk, or name the folder where it is now")
     good: list[Superblock] = []
@@ -144,9 +159,13 @@ def load_superblock(path: Path) -> Superblock:
         raise VolumeMismatch(
             f"brick {path}: its superblocks disagree: {good[0]}, and {good[-1]}; restore the right one"
         )
-    for copy in damaged:
-        _mend(path, copy, good[0])
-    return good[0]
+    return good[0], damaged
+
+
+def forget_cached_superblock(path: Path) -> None:
+    """Have both copies read from the disk the next time."""
+    for copy in _COPIES:
+        forget_cached(path / copy)
 
 
 def _read_copy(path: Path) -> Superblock:

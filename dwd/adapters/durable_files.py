@@ -61,6 +61,12 @@ def read_beginning(path: Path, length: int) -> bytes:
         return file.read(length)
 
 
+def forget_cached(path: Path) -> None:
+    """Have a file read from the disk the next time: the page cache hides rot. What fails is left to that reading."""
+    with suppress(OSError), path.open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def make_directories(path: Path) -> None:
     """Make a directory, and those above it that are missing; their names are durable when this returns."""
     if path.is_dir():

@@ -11,7 +11,7 @@ Rules: a snapshot is whole and durable before it has its seal, and the one befor
 import fcntl
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -19,14 +19,16 @@ from typing import Final
 import attrs
 from blake3 import blake3
 
-from dwd.adapters.durable_files import read_beginning, read_small, replace_file, sync_directory
+from dwd.adapters.durable_files import forget_cached, read_beginning, read_small, replace_file, sync_directory
 from dwd.adapters.sqlite_snapshot import copy_state
 from dwd.codec.mirror_set import MirrorSet, decode_mirror_set, encode_mirror_set
 from dwd.codec.page import PAGE_BYTES
 from dwd.codec.snapshot_seal import SnapshotSeal, decode_snapshot_seal, encode_snapshot_seal
 from dwd.codec.superblock import Superblock, decode_superblock
-from dwd.model.errors import BrickFault, CorruptIdentity, CorruptStore, DataBusy, FormatTooNew
+from dwd.codec.wal_frame import decode_file_header, scan
+from dwd.model.errors import BrickFault, CorruptIdentity, CorruptStore, CorruptWal, DataBusy, FormatTooNew
 from dwd.model.ids import LogIndex, VolumeId
+from dwd.model.limits import WAL_FILE_BYTES
 from dwd.model.units import MIB
 
 METADATA: Final = "metadata"
@@ -135,14 +137,48 @@ class MirrorFolder:
             CorruptStore: there is no sound one.
             BrickFault: a disk failed.
         """
+        return self._compare_snapshot(volume, lambda database: _copy(database, target))
+
+    def verify_snapshot(self, volume: VolumeId) -> None:
+        """Compare the snapshot, as the disk has it, with its seal. Raises as restore_snapshot()."""
+        for path in self._snapshot_files():
+            forget_cached(path)
+        self._compare_snapshot(volume, _digest)
+
+    def verify_log(self, volume: VolumeId, first: int, last: int) -> None:
+        """See that the disk has these records; what follows them is not judged, for it may be written meanwhile.
+
+        Raises:
+            CorruptWal, VolumeMismatch, FormatTooNew: it has not.
+            BrickFault: the disk failed.
+        """
+        expected, reached = first, self.wal
+        with _faults(self.path):
+            for path in sorted(self.wal.glob("*.wal")):
+                forget_cached(path)
+                data = read_beginning(path, WAL_FILE_BYTES)
+                header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
+                if header.first_sequence != expected:
+                    break
+                expected, reached = scan(data, expected, header.number).next_sequence, path
+        if expected <= last:
+            raise CorruptWal(f"{reached}: record {expected} of the log is damaged or missing")
+
+    def has_sound_set(self) -> bool:
+        """Whether the disk says who counts. Raises FormatTooNew."""
+        forget_cached(self.path / _SET)
+        return self.read_set() is not None
+
+    def _compare_snapshot(self, volume: VolumeId, read: Callable[[Path], tuple[int, bytes]]) -> LogIndex:
+        """`read` gives length and BLAKE3 of a file."""
         seal_path = self._newest_seal()
         if seal_path is None:
             raise CorruptStore(f"{self.path} has no snapshot")
         with _faults(self.path):
             sealed = decode_snapshot_seal(read_beginning(seal_path, PAGE_BYTES + 1))
             database = seal_path.with_suffix(".db")
-            copied = (0, b"") if database.stat().st_size != sealed.length else _copy(database, target)
-        if (sealed.volume, sealed.length, sealed.digest) != (volume, *copied):
+            found = (0, b"") if database.stat().st_size != sealed.length else read(database)
+        if (sealed.volume, sealed.length, sealed.digest) != (volume, *found):
             raise CorruptStore(f"{database} is not what its seal says")
         return sealed.applied
 

@@ -8,11 +8,12 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
+from dwd.adapters.brick_identity import examine_superblock, forget_cached_superblock, load_superblock
 from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.disk_thread import DiskThread
 from dwd.adapters.metadata_mirror import MirrorFolder, brick_at, read_set
@@ -25,7 +26,7 @@ from dwd.model.errors import BrickFault, CorruptStore, DwError, StoreFailed, Wal
 from dwd.model.ids import BrickId
 from dwd.model.units import MIB, div_ceil
 from dwd.placement.mirrors import choose_mirrors
-from dwd.ports import MirrorPlan
+from dwd.ports import MirrorPlan, Rot
 
 _LOG_BYTES_MIN: Final = 64 * MIB  # a mirror's log may have so much, or half of the state store, before a new snapshot
 _ROOM_BYTES: Final = 32 * MIB  # a brick with less beside two snapshots is not chosen
@@ -33,6 +34,8 @@ _REST_S: Final = 10.0  # before a brick is tried again that failed
 _ANSWER_S_MAX: Final = 10.0  # a disk that takes longer for something small does not count as here
 _FILL_S_MAX: Final = 60.0  # for a new log; and for a snapshot, beside the time that its size takes
 _COPY_BYTES_S_MIN: Final = 4 * MIB  # of a disk that works
+
+_Result = TypeVar("_Result")
 
 _log = logging.getLogger(__name__)
 
@@ -257,6 +260,54 @@ class MetadataMirrors:
         if not self._folder.store.exists():
             raise StoreFailed(f"{self._folder.store} has gone while it was in use")
 
+    # ---- what has rotted ----
+
+    def verify(self, *, mend: bool) -> list[Rot]:
+        """Read the superblocks of all bricks that are here, and their mirrors. Blocks; the log goes on meanwhile."""
+        found: list[Rot] = []
+        for brick, folder in self._here().items():
+            found += self._verify_superblock(brick, folder.path.parent, mend=mend)
+            found += self._verify_mirror(brick, folder, mend=mend)
+        if mend and any(rot.what == "mirror" for rot in found):
+            self._change()  # which writes the set anew, too
+        return found
+
+    def _verify_superblock(self, brick: BrickId, path: Path, *, mend: bool) -> list[Rot]:
+        def examine() -> list[str]:
+            forget_cached_superblock(path)
+            _, damaged = examine_superblock(path)
+            if damaged and mend:
+                load_superblock(path)
+            return [f"{path / copy}: {reason}" for copy, reason in damaged.items()]
+
+        try:
+            details = self._wal.thread_of(brick).call(examine, _ANSWER_S_MAX)
+        except DwError as failure:
+            details = [str(failure)]
+        return [Rot(brick, "superblock", detail) for detail in details]
+
+    def _verify_mirror(self, brick: BrickId, folder: MirrorFolder, *, mend: bool) -> Iterator[Rot]:
+        copy, volume = self._wal.copy_of(brick), self._identity.volume
+        if copy is None:
+            return
+
+        def read() -> bool:
+            folder.verify_snapshot(volume)
+            folder.verify_log(volume, copy.first_sequence, copy.synced_sequence)
+            return folder.has_sound_set()
+
+        length = self._store_bytes() + copy.file_bytes  # a state store that has gone must cost no mirror
+        try:
+            knows_the_set = self._beside_the_log(brick, read, length)
+        except DwError as failure:
+            if mend:
+                self._wal.drop(brick, str(failure))
+                self._resting.pop(brick, None)  # until it has joined again there is a mirror less
+            yield Rot(brick, "mirror", str(failure))
+            return
+        if not knows_the_set:
+            yield Rot(brick, "mirror", f"{folder.path}: the set of mirrors is damaged or missing")
+
     # ---- the steps ----
 
     def leave(self, brick: BrickId) -> None:
@@ -350,9 +401,12 @@ class MetadataMirrors:
 
     def _take_snapshot(self, brick: BrickId) -> None:
         folder, volume = MirrorFolder.of(self._paths()[brick]), self._identity.volume
-        patience = _FILL_S_MAX + self._store_bytes() / _COPY_BYTES_S_MIN
+        self._beside_the_log(brick, lambda: folder.take_snapshot(self._folder.store, volume), self._store_bytes())
+
+    def _beside_the_log(self, brick: BrickId, work: Callable[[], _Result], length: int) -> _Result:
+        """Have so many bytes read or written on a brick. Raises BrickFault: it takes too long; and what `work` does."""
         thread = self._copying.setdefault(brick, DiskThread(f"snapshot-{brick}"))
-        thread.call(lambda: folder.take_snapshot(self._folder.store, volume), patience)
+        return thread.call(work, _FILL_S_MAX + length / _COPY_BYTES_S_MIN)
 
     def _note_lost(self, brick: BrickId, reason: str) -> None:
         self._lost[brick] = reason

@@ -100,7 +100,7 @@ class ScrubReport(Report, frozen=True, kw_only=True):
     segments: int
     bytes_read: ByteCount
     bytes_left: ByteCount
-    damaged: int  # shards, which are mended
+    damaged: int  # shards, mirrors of the metadata and copies of superblocks, which are mended
     deadline: UnixTime  # everything is to be read by then
     margin: Seconds  # before the deadline, at the pace of now; below 0 it will be late
     unread: int = 0  # shards whose bricks were away

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.integration.conftest import MakeDaemon
-from tests.integration.daemon import Daemon, dwd, wait_until
+from tests.integration.daemon import Daemon, dwd, flip, wait_until
 
 BODY = b"x" * 5000
 
@@ -98,6 +98,32 @@ def test_a_mirror_that_is_deleted_is_replaced(mirrored: Daemon) -> None:
     mirrored.start()
     assert_there(mirrored, 5)
     assert_there(mirrored, 5, b"g")
+
+
+def test_rot_in_mirrors_and_superblocks_is_found_and_mended(mirrored: Daemon) -> None:
+    """Fsck names each file; the scrub counts and mends them, and then a mirror that had rotted restores the volume."""
+    fill(mirrored, 5)
+    snapshots = [next(mirrored.brick(index).glob("metadata/snapshot*.db")) for index in (0, 1)]
+    rotten = [*snapshots, next(mirrored.brick(2).glob("metadata/wal/*.wal")), mirrored.brick(4) / "superblock.copy"]
+    superblock = rotten[-1].read_bytes()
+    for path in rotten[:-1]:
+        flip(path, 4096 + 20)
+    flip(rotten[-1], 20)
+    findings = json.loads(mirrored.fsck().out)["findings"]
+    assert [(found["code"], found["subject"]) for found in findings] == [
+        *(("damaged-mirror", f"brick {number}") for number in (1, 2, 3)),
+        ("damaged-superblock", "brick 5"),
+    ]
+    assert all(path.name in found["detail"] for path, found in zip(rotten, findings, strict=True))
+    scrub = dwd("scrub", "start", "--wait", "--json", "--data", mirrored.data)
+    assert (scrub.code, json.loads(scrub.out)["damaged"]) == (1, 4)
+    assert (counting(mirrored), rotten[-1].read_bytes()) == (6, superblock)
+    mirrored.assert_sound()
+    mirrored.kill()
+    for name in ("wal", "store"):
+        shutil.rmtree(mirrored.data / name)
+    mirrored.start()
+    assert_there(mirrored, 5)
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ warning; that a segment has the strongest protection that fits, but not the one 
 What many segments have in common, a brick that is away or a mode that does not fit, is one finding for all of them.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from typing import Final, Literal, TypeAlias
 
@@ -19,7 +19,7 @@ from dwd.model.segment import Segment
 from dwd.namespace.state import State
 from dwd.namespace.store import Store
 from dwd.namespace.survey import Survey, survey
-from dwd.ports import DurableStore
+from dwd.ports import DurableStore, Rot
 from dwd.services.bricks.census import shards_on
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.metadata.metadata import Metadata
@@ -34,6 +34,7 @@ _NAMES_MAX: Final = 5  # segments named for all of which the same is said
 _BRING_BACK: Final = "bring its bricks back (`dwd brick ls`); if they are gone for good, restore it from a backup"
 _BACKUP: Final = "restore what it concerns from a backup; keep a copy of the data folder for an analysis"
 _MENDS: Final = "healing computes it from the other shards: `dwd heal status`"
+_SCRUB: Final = "`dwd scrub start --wait` writes it anew; if it comes again, see to the disk"
 _NEEDS_BRICK: Final = "bring the brick back, or add or replace one: healing then completes it by itself"
 _NEEDS_BRICKS: Final = "add bricks: what is stored is then rewritten at the wanted protection by itself"
 _ShowProgress: TypeAlias = Callable[[Progress], None]
@@ -140,24 +141,17 @@ def _say_fallback(modes: tuple[str, str], group: _Group) -> Finding:
     )
 
 
+@attrs.frozen(eq=False)
 class Fsck:
     """Checks one volume."""
 
-    def __init__(
-        self,
-        consensus: Consensus,
-        metadata: Metadata,
-        segments: Segments,
-        garbage: GarbageCollector,
-        store: DurableStore,
-        open_snapshot: Callable[[], AbstractContextManager[Store]],
-    ) -> None:
-        self._consensus = consensus
-        self._metadata = metadata
-        self._segments = segments
-        self._garbage = garbage
-        self._store = store
-        self._open_snapshot = open_snapshot
+    _consensus: Consensus
+    _metadata: Metadata
+    _segments: Segments
+    _garbage: GarbageCollector
+    _store: DurableStore
+    _open_snapshot: Callable[[], AbstractContextManager[Store]]
+    _find_rot: Callable[[], Awaitable[list[Rot]]]
 
     async def run(self, show: _ShowProgress, *, read_bytes: bool) -> FsckReport:
         """Check everything; without read_bytes shards are looked for but not read."""
@@ -166,6 +160,8 @@ class Fsck:
         findings = Findings()
         for problem in await trio.to_thread.run_sync(self._store.quick_check):
             findings.add("damaged-store", "error", "state store", problem, _BACKUP)
+        for rot in await self._find_rot():
+            findings.add(f"damaged-{rot.what}", "warning", f"brick {rot.brick}", rot.detail, _SCRUB)
         surveyed, numbers = await trio.to_thread.run_sync(self._survey, show)
         for defect in surveyed.defects:
             findings.add(defect.code, "error", defect.subject, defect.detail, _BACKUP)

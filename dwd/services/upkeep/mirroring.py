@@ -1,32 +1,73 @@
 """Keep the metadata mirrored on as many bricks as it should be: look every now and then, and take the steps.
 
 One step at a time, and no more than one snapshot is written at a time: mirrors must not slow down what they mirror.
+Mirrors and superblocks are verified between two turns, when no step changes their files.
 """
 
+import logging
+from functools import partial
 from typing import Final
 
 import trio
 
 from dwd.model.ids import BrickId
-from dwd.ports import Mirrors
+from dwd.namespace.state import State
+from dwd.ports import Mirrors, Rot
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.timing.beats import next_beat
 
 _PERIOD_S: Final = 2.0
 
+_log = logging.getLogger(__name__)
+
 
 class Mirroring:
     """The task that owns the mirrors."""
 
-    def __init__(self, consensus: Consensus, mirrors: Mirrors) -> None:
+    def __init__(self, consensus: Consensus, state: State, mirrors: Mirrors) -> None:
         self._consensus = consensus
+        self._state = state
         self._mirrors = mirrors
+        self._busy = trio.Lock()
+        self._turned = trio.Event()  # replaced after each turn
+        self._scrubbed = self._last_scrub()
 
     async def run(self) -> None:
         """Never returns."""
         while True:
-            await self.turn()
+            await self._follow_scrub()
+            async with self._busy:
+                await self.turn()
+                self._turned.set()
+                self._turned = trio.Event()
             await next_beat(_PERIOD_S)
+
+    async def verify(self, *, mend: bool = False) -> list[Rot]:
+        """Read the mirrors and superblocks of this node; what is damaged."""
+        async with self._busy:
+            found = await trio.to_thread.run_sync(partial(self._mirrors.verify, mend=mend))
+        for rot in found:
+            _log.warning("the %s on brick %d is damaged: %s", rot.what, rot.brick, rot.detail)
+        return found
+
+    async def scrub(self) -> int:
+        """Verify and mend; how much was damaged. The steps stay with run(): a scrub may be cancelled at any time."""
+        found = await self.verify(mend=True)
+        if found:
+            await self._turned.wait()
+        return len(found)
+
+    async def _follow_scrub(self) -> None:
+        """The scrub runs where the group is led: every other node sees to its own bricks when a pass has ended."""
+        finished = self._last_scrub()
+        if finished not in {0, self._scrubbed}:
+            self._scrubbed = finished
+            if not self._consensus.leads:
+                await self.verify(mend=True)
+
+    def _last_scrub(self) -> int:
+        record = self._state.scrub()
+        return 0 if record is None else record.finished
 
     async def turn(self) -> None:
         """Look once, and do what is due."""

@@ -1,10 +1,11 @@
 """Read every shard of every segment within so many days, so that damage is found while it can be mended.
 
 Rules: the pace follows from the bytes and the time that are left, so nothing is held up; what is found is handed to
-the healer and not mended here. How far it is survives a restart. Metadata is fsck's.
+the healer and not mended here. How far it is survives a restart. A pass ends with what bricks hold beside
+shards: mirrors of the metadata, and superblocks. What the metadata say is fsck's.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import attrs
@@ -44,7 +45,7 @@ class ScrubStatus:
     finished: int  # ns since 1970; 0: not yet
     segments: int
     bytes: int
-    damaged: int  # shards
+    damaged: int  # shards, mirrors and superblocks
     unread: int  # shards whose bricks were away, since this node is at it
     bytes_left: int
     deadline: int  # ns since 1970: every byte is to be read by then
@@ -92,6 +93,7 @@ class Scrubber:
         self._pacer = pacer
         self._clock = clock
         self._period_s = period_s
+        self.at_the_end: list[Callable[[], Awaitable[int]]] = []  # each scrubs what is no shard; how much was damaged
         self._pass = _load(metadata.state.scrub())
         self._bytes_left = 0
         self._counted: _Pass | None = None
@@ -171,7 +173,9 @@ class Scrubber:
                 for segment in chunk:
                     nursery.start_soon(self._read, current, segment)
             current.cursor = chunk[-1].id
-        elif current is self._pass:
+        else:
+            current.damaged += sum([await scrub() for scrub in self.at_the_end])
+        if not chunk and current is self._pass:
             current.finished = self._clock.now_ns()
             self._hurried = False
         if current is self._pass:

@@ -105,6 +105,11 @@ def room_symptoms(room: Room, used: int, forecast: Forecast, metadata_floor: int
         yield Symptom(health.METADATA_FULL, "data folder", text)
 
 
+def lost_mirror_symptoms(problems: Iterable[str]) -> Iterator[Symptom]:
+    """Mirrors of the metadata that there could be, or were asked for."""
+    return (Symptom(health.METADATA_MIRRORS, "metadata", text) for text in problems)
+
+
 def scrub_symptoms(scrub: ScrubStatus) -> Iterator[Symptom]:
     """A pass that is late."""
     if scrub.started and scrub.margin_s < 0:

@@ -154,7 +154,8 @@ class Rig:
 def make_superblock(path: Path, brick: BrickId) -> None:
     """Make a folder a brick, as far as the metadata cares."""
     path.mkdir()
-    (path / "superblock").write_bytes(encode_superblock(Superblock(VOLUME, brick, b"u" * 16, 1)))
+    for copy in ("superblock", "superblock.copy"):
+        (path / copy).write_bytes(encode_superblock(Superblock(VOLUME, brick, b"u" * 16, 1)))
 
 
 def _record(index: int, kind: EntryKind, data: bytes = b"") -> bytes:

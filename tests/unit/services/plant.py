@@ -288,6 +288,12 @@ async def until(condition: Callable[[], bool]) -> None:
             await trio.sleep(0.5)
 
 
+async def without_thread(work: Callable[..., object], *arguments: object, **_: object) -> object:
+    """In the place of trio.to_thread.run_sync: a clock that jumps does not wait for threads."""
+    await trio.lowlevel.checkpoint()
+    return work(*arguments)
+
+
 def flip(path: Path, at: int = -100) -> None:
     """Change a byte behind the brick's back."""
     raw = bytearray(path.read_bytes())

@@ -4,6 +4,7 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import cast
+from unittest.mock import AsyncMock
 
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, segment_id
 from dwd.namespace.commands import Rehouse
@@ -16,7 +17,8 @@ from tests.unit.services.plant import Plant, flip
 
 def _fsck(plant: Plant) -> Fsck:
     nothing = cast("DurableStore", None)
-    return Fsck(cast("Consensus", plant.log), plant.metadata, plant.segments, plant.garbage, nothing, plant.snapshot)
+    log = cast("Consensus", plant.log)
+    return Fsck(log, plant.metadata, plant.segments, plant.garbage, nothing, plant.snapshot, AsyncMock())
 
 
 async def _verify(plant: Plant, findings: Findings, *, read_bytes: bool = True) -> tuple[int, int]:

@@ -1,0 +1,34 @@
+"""When the mirrors are looked at, and with what in mind; what is done then is in tests/unit/adapters."""
+
+from pathlib import Path
+from unittest.mock import Mock, call
+
+import pytest
+import trio
+import trio.testing
+
+from dwd.model.ids import SegmentId
+from dwd.namespace.commands import NoteScrub
+from dwd.ports import MirrorPlan, Mirrors
+from dwd.services.upkeep.mirroring import Mirroring
+from tests.unit.services.plant import Plant, without_thread
+
+
+@pytest.fixture
+def mirrors(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Of which nothing is to be done, and which need no thread: a clock that jumps would not wait for one."""
+    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
+    return Mock(Mirrors, survey=Mock(return_value=MirrorPlan()), verify=Mock(return_value=[]))
+
+
+@pytest.mark.parametrize("leads", [True, False])
+async def test_a_follower_verifies_when_a_scrub_has_ended(
+    tmp_path: Path, mirrors: Mock, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock, *, leads: bool
+) -> None:
+    """Once for each pass; the leader has done so as a part of it."""
+    plant = Plant(tmp_path, bricks=0)
+    nursery.start_soon(Mirroring(Mock(leads=leads), plant.state, mirrors).run)
+    for finished, passes in ((0, 0), (7, 1), (0, 1), (9, 2)):
+        plant.do(NoteScrub(1, SegmentId(0), finished, 0, 0, 0))
+        await trio.sleep(10)
+        assert mirrors.verify.call_args_list == [call(mend=True)] * (0 if leads else passes)
