@@ -222,8 +222,8 @@ class Mirrors(Protocol):
     To join: begin_joining(), fill(), follow(); then flush the state store, and admit().
     """
 
-    def survey(self) -> MirrorPlan:
-        """Look at every brick. Blocks."""
+    def survey(self, losses: int) -> MirrorPlan:
+        """Look at every brick. `losses`: the bricks that the strongest policy may lose. Blocks."""
 
     def verify(self, *, mend: bool) -> list[Rot]:
         """Read all mirrors and superblocks. Blocks. A mirror is mended by joining anew: the next survey() says so."""

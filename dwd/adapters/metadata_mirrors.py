@@ -54,6 +54,7 @@ class MetadataMirrors:
         self._locks = locks
         self._said = newest  # what the disks say
         self._wanted = wanted if wanted is not None or newest is None else newest.wanted
+        self._losses = 0  # that the strongest policy bears
         self._resting: dict[BrickId, float] = {}
         self._joining: dict[BrickId, tuple[int, bytes, FileWal | None]] = {}
         self._lost: dict[BrickId, str] = {}
@@ -87,7 +88,7 @@ class MetadataMirrors:
 
     @property
     def _number(self) -> int:
-        return self._identity.protection.m + 1 if self._wanted is None else self._wanted
+        return max(self._identity.protection.m, self._losses) + 1 if self._wanted is None else self._wanted
 
     # ---- the set of those that count ----
 
@@ -151,13 +152,16 @@ class MetadataMirrors:
 
     # ---- what there should be ----
 
-    def survey(self) -> MirrorPlan:
+    def survey(self, losses: int) -> MirrorPlan:
         """Look at every brick, drop mirrors that have gone, and say what is to be done. Blocks.
+
+        `losses`: the bricks that the strongest policy of a directory or file may lose.
 
         Raises:
             WalFault, StoreFailed: the data folder's log or state store has gone, and there are mirrors to restore it
                 from: the process must end.
         """
+        self._losses = losses
         if self._wal.counting:
             self._wal.own.check_there()
             self._check_store()

@@ -21,7 +21,7 @@ class MirrorSet(msgspec.Struct, frozen=True, array_like=True):
 
     generation: int  # 1 of the first
     bricks: tuple[BrickId, ...]  # in ascending order
-    wanted: int | None  # so many mirrors were asked for; None: as many as the protection bears losses, and one
+    wanted: int | None  # so many mirrors were asked for; None: as many as the strongest policy bears losses, and one
     identity: VolumeIdentity
 
 

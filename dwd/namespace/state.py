@@ -52,6 +52,7 @@ class State:
         self.origin = NO_REGION  # that shipped it; none: it is ours
         self.writes = 0  # rises with every change: a refusal must leave it alone
         self.weak_segments = 0  # rises when one comes with less than it is meant to have; no command reads it
+        self.policies_set = 0  # rises with each; no command reads it
         self.newest_requests: dict[SessionId, RequestNumber] = {}  # derived from table Q, as far as it was asked for
         self._converting: set[InodeNumber] | None = None  # derived from table J
         self._bare: dict[InodeNumber, int] = {}  # derived: in front of which offset no extent of an orphan is left
@@ -318,6 +319,7 @@ class State:
 
     def put_policy(self, number: InodeNumber, record: PolicyRecord) -> None:
         """Keep a policy."""
+        self.policies_set += 1
         self.put(keys.policy(number), records.POLICY.encode(record))
 
     def conversions(self) -> Iterator[ConversionRecord]:

@@ -169,6 +169,17 @@ def test_distinct_devices_are_used_by_themselves(make_daemon: MakeDaemon, disks:
     assert client.lookup(b"small11999") is not None
 
 
+@pytest.mark.mount
+def test_there_are_as_many_as_the_strongest_policy_wants(make_daemon: MakeDaemon, disks: list[Path]) -> None:
+    """As far as the devices go."""
+    bricks = [*(disk / "brick" for disk in disks), disks[0] / "second"]
+    daemon = make_daemon("--protection", "Replica2", *(word for one in bricks for word in ("--brick", str(one))))
+    daemon.start()
+    wait_until(lambda: counting(daemon) == 2)
+    assert dwd("protect", "/", "1+3", "--data", daemon.data).code == 0
+    wait_until(lambda: counting(daemon) == 3)
+
+
 def test_a_new_data_folder_takes_nothing_from_a_living_daemon(mirrored: Daemon, tmp_path: Path) -> None:
     """Its bricks are its own while it lives, wherever they are named."""
     options = [word for i in range(6) for word in ("--brick", mirrored.brick(i))]

@@ -15,8 +15,11 @@ from dwd.namespace.state import State
 from dwd.ports import Mirrors, Rot
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.timing.beats import next_beat
+from dwd.services.timing.leisure import Leisure
 
 _PERIOD_S: Final = 2.0
+_POLICIES_S: Final = 600.0  # a policy that is set is heeded at once; that one has gone can wait
+_CHUNK: Final = 256  # policies read before others get their turn
 
 _log = logging.getLogger(__name__)
 
@@ -31,6 +34,8 @@ class Mirroring:
         self._busy = trio.Lock()
         self._turned = trio.Event()  # replaced after each turn
         self._scrubbed = self._last_scrub()
+        self._losses = 0
+        self._policies_read = (0, float("-inf"))  # how many had been set by then, and when
 
     async def run(self) -> None:
         """Never returns."""
@@ -71,13 +76,28 @@ class Mirroring:
 
     async def turn(self) -> None:
         """Look once, and do what is due."""
-        plan = await trio.to_thread.run_sync(self._mirrors.survey)
+        await self._read_policies()
+        plan = await trio.to_thread.run_sync(self._mirrors.survey, self._losses)
         for brick in plan.leave:
             self._mirrors.leave(brick)
         for brick in plan.join if self._consensus.alone else ():  # a node of several has the others for that
             await self._join(brick)
         for brick in plan.renew:
             await self._renew(brick)
+
+    async def _read_policies(self) -> None:
+        """Not at each turn: a range makes the state store sort all that is pending."""
+        known, at = self._policies_read
+        if known == self._state.policies_set and trio.current_time() - at < _POLICIES_S:
+            return
+        self._policies_read = self._state.policies_set, trio.current_time()
+        leaving = (one.previous for one in self._state.conversions())  # bytes have it until they are converted
+        losses, leisure = max((one.m for one in leaving if one is not None), default=0), Leisure()
+        for seen, (_, policy) in enumerate(self._state.policies(), 1):
+            losses = max(losses, policy.protection.m)
+            if seen % _CHUNK == 0:
+                await leisure.rest()
+        self._losses = losses
 
     async def _join(self, brick: BrickId) -> None:
         if not self._consensus.is_even:

@@ -109,7 +109,7 @@ class Rig:
     def turn(self) -> None:
         """What the service does, once."""
         mirrors = self.meta.mirrors
-        plan = mirrors.survey()
+        plan = mirrors.survey(0)
         for brick in plan.leave:
             mirrors.leave(brick)
         for brick in plan.join:

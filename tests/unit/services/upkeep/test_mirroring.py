@@ -8,7 +8,8 @@ import trio
 import trio.testing
 
 from dwd.model.ids import SegmentId
-from dwd.namespace.commands import NoteScrub
+from dwd.model.protection import Protection
+from dwd.namespace.commands import NoteScrub, SetPolicy
 from dwd.ports import MirrorPlan, Mirrors
 from dwd.services.upkeep.mirroring import Mirroring
 from tests.unit.services.plant import Plant, without_thread
@@ -32,3 +33,22 @@ async def test_a_follower_verifies_when_a_scrub_has_ended(
         plant.do(NoteScrub(1, SegmentId(0), finished, 0, 0, 0))
         await trio.sleep(10)
         assert mirrors.verify.call_args_list == [call(mend=True)] * (0 if leads else passes)
+
+
+async def test_the_strongest_policy_says_how_many_there_are(
+    tmp_path: Path, mirrors: Mock, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    """From the first look on, or a restart would end mirrors; more at the next turn, and fewer in a while."""
+    plant = Plant(tmp_path, bricks=0)
+    first, second = plant.make(b"first"), plant.make(b"second")
+    plant.do(SetPolicy(first, Protection(6, 3)))
+    plant.state.policies_set = 0
+    nursery.start_soon(Mirroring(Mock(), plant.state, mirrors).run)
+    await trio.sleep(1)
+    assert mirrors.survey.call_args_list == [call(3)]
+    plant.do(SetPolicy(second, Protection(8, 4)))
+    await trio.sleep(2)
+    assert mirrors.survey.call_args == call(4)
+    plant.do(SetPolicy(second, None))
+    await trio.sleep(604)
+    assert mirrors.survey.call_args == call(3)
