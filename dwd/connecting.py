@@ -441,5 +441,6 @@ def _facts(ground: Ground) -> NodeFacts:
         pid=os.getpid(),
         started=trio.current_time(),
         wal_bytes=ground.folder.wal_bytes,
+        mirrors=ground.opened.mirrors.count,
         metadata_symptoms=lambda: (*lost_mirror_symptoms(ground.opened.mirrors.problems), *ground.peering.symptoms()),
     )

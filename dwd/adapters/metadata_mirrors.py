@@ -25,7 +25,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import BrickFault, CorruptStore, DwError, StoreFailed, WalFault
 from dwd.model.ids import BrickId
 from dwd.model.units import MIB, div_ceil
-from dwd.placement.mirrors import choose_mirrors
+from dwd.placement.mirrors import MirrorCount, choose_mirrors
 from dwd.ports import MirrorPlan, Rot
 
 _LOG_BYTES_MIN: Final = 64 * MIB  # a mirror's log may have so much, or half of the state store, before a new snapshot
@@ -60,6 +60,7 @@ class MetadataMirrors:
         self._lost: dict[BrickId, str] = {}
         self._crowded: frozenset[BrickId] = frozenset()  # they would be mirrors if they had room
         self._room_wanted = 0
+        self._devices: int | None = None
         self._copying: dict[BrickId, DiskThread] = {}  # snapshots take long: the log must not wait behind them
         self._changing = threading.Lock()
         wal.publish_with(self._publish)
@@ -78,6 +79,10 @@ class MetadataMirrors:
             wanting = f"metadata is mirrored on {len(self._wal.counting)} bricks, and {self._number} are wanted"
             said.append(f"{wanting}{self._say_crowded(crowded)}")
         return tuple(said)
+
+    def count(self) -> MirrorCount:
+        """How many there are, and could be."""
+        return MirrorCount(len(self._wal.counting), self._number, self._wanted is not None, self._devices)
 
     def _say_crowded(self, crowded: Collection[BrickId]) -> str:
         if not crowded:
@@ -171,6 +176,7 @@ class MetadataMirrors:
         self._tidy(here, following)
         self._room_wanted = 2 * self._store_bytes() + _ROOM_BYTES
         able, crowded = self._able(here, counting)
+        self._devices = len({*able.values(), *crowded.values()} - {self._folder.space().device})
         chosen = self._choose(able, counting)
         self._crowded = frozenset(
             brick for brick, device in crowded.items() if brick in self._choose({**able, brick: device}, able)

@@ -6,7 +6,19 @@ chosen only when a number was asked for.
 
 from collections.abc import Collection, Mapping
 
+import attrs
+
 from dwd.model.ids import BrickId
+
+
+@attrs.frozen
+class MirrorCount:
+    """How many mirrors there are, and how many there are to be."""
+
+    counting: int
+    wanted: int
+    forced: bool  # that number was asked for
+    devices: int | None  # with bricks that work, beside the data folder's; None: nobody has looked yet
 
 
 def choose_mirrors(

@@ -129,6 +129,7 @@ class StatusReport(Report, frozen=True, kw_only=True):
     conversions: tuple[ConversionProgress, ...] = ()
     metrics: str = ""  # http://HOST:PORT/metrics; empty: it serves none
     ui: str = ""  # http://HOST:PORT/ui/, which `dwd ui` lets a browser into; empty: it serves none
+    metadata_mirrors: str = ""  # "2 of 3", and why there are no more
 
 
 class StatisticsReport(Report, frozen=True, kw_only=True):

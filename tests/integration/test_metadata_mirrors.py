@@ -22,6 +22,12 @@ def status(daemon: Daemon) -> dict[str, Any]:
     return report
 
 
+def mirror_findings(daemon: Daemon) -> list[str]:
+    """What `dwd health` says of them."""
+    findings = json.loads(dwd("health", "detail", "--json", "--data", daemon.data).out)["findings"]
+    return [str(found) for found in findings if found["code"] == "DWFS_METADATA_MIRRORS"]
+
+
 def counting(daemon: Daemon) -> int:
     """How often it said that a brick is a mirror now."""
     return daemon.log().count("is a metadata mirror now")
@@ -56,11 +62,13 @@ def mirrored(make_daemon: MakeDaemon) -> Daemon:
 
 
 def test_without_mirrors_nothing_is_written_for_them(daemon: Daemon) -> None:
-    """One device: no copies, and status does not complain."""
+    """One device: no copies, and status says so without complaining."""
     fill(daemon, 2)
     assert list(daemon.data.glob("bricks/*/metadata")) == []
     assert not (daemon.data / "mirrors").exists()
     assert status(daemon)["problems"] == []
+    assert status(daemon)["metadata_mirrors"] == "0 of 3: no brick is on another device than the data folder"
+    assert mirror_findings(daemon) == []
 
 
 @pytest.mark.parametrize("gone", [("identity", "wal", "store", "mirrors"), ("wal",), ("store",), ("identity",)])
@@ -171,13 +179,18 @@ def test_distinct_devices_are_used_by_themselves(make_daemon: MakeDaemon, disks:
 
 @pytest.mark.mount
 def test_there_are_as_many_as_the_strongest_policy_wants(make_daemon: MakeDaemon, disks: list[Path]) -> None:
-    """As far as the devices go."""
+    """As far as the devices go; that they are too few is a warning, and the volume is not degraded by it."""
     bricks = [*(disk / "brick" for disk in disks), disks[0] / "second"]
     daemon = make_daemon("--protection", "Replica2", *(word for one in bricks for word in ("--brick", str(one))))
     daemon.start()
     wait_until(lambda: counting(daemon) == 2)
+    assert (status(daemon)["metadata_mirrors"], mirror_findings(daemon)) == ("2 of 2", [])
     assert dwd("protect", "/", "1+3", "--data", daemon.data).code == 0
     wait_until(lambda: counting(daemon) == 3)
+    assert status(daemon)["metadata_mirrors"].startswith("3 of 4: too few devices")
+    (finding,) = mirror_findings(daemon)
+    assert "3 of 4" in finding
+    assert not any("mirror" in problem for problem in status(daemon)["problems"])
 
 
 def test_a_new_data_folder_takes_nothing_from_a_living_daemon(mirrored: Daemon, tmp_path: Path) -> None:

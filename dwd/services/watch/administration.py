@@ -11,6 +11,7 @@ from dwd.model.ids import BrickId
 from dwd.model.shown import shown_text
 from dwd.model.units import NS_PER_S
 from dwd.namespace import keys
+from dwd.placement.mirrors import MirrorCount
 from dwd.ports import DurableStore
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.mounts import Mounts
@@ -26,7 +27,13 @@ from dwd.services.upkeep.healing_tally import HealingStatus as HealerStatus
 from dwd.services.upkeep.protecting import Protecting
 from dwd.services.upkeep.repacker import Repacker
 from dwd.services.upkeep.scrub import ScrubStatus
-from dwd.services.watch.symptoms import brick_symptoms, conversion_symptoms, healing_symptoms, mode_symptoms
+from dwd.services.watch.symptoms import (
+    brick_symptoms,
+    conversion_symptoms,
+    healing_symptoms,
+    mode_symptoms,
+    shown_mirrors,
+)
 from dwd.wire.health import Symptom
 from dwd.wire.reports import (
     BrickStatus,
@@ -55,6 +62,7 @@ class NodeFacts:
     pid: int
     started: float  # trio's clock
     wal_bytes: Callable[[], int]
+    mirrors: Callable[[], MirrorCount]
     metadata_symptoms: Callable[[], tuple[Symptom, ...]]  # of its mirrors, and of the other nodes
 
 
@@ -116,6 +124,7 @@ class Administration:
             conversions=conversions,
             metrics=self.metrics_at,
             ui=self.ui_at,
+            metadata_mirrors=shown_mirrors(self.facts.mirrors(), alone=self.consensus.alone),
         )
 
     def problems(self) -> tuple[str, ...]:

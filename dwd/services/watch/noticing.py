@@ -8,7 +8,7 @@ from dwd.services.regions.region_lag import RegionLag
 from dwd.services.upkeep.scrub import Scrubber
 from dwd.services.watch.administration import Administration
 from dwd.services.watch.history import History
-from dwd.services.watch.symptoms import room_symptoms, scrub_symptoms
+from dwd.services.watch.symptoms import few_mirror_symptoms, room_symptoms, scrub_symptoms
 from dwd.wire import health
 from dwd.wire.health import Symptom
 
@@ -18,6 +18,7 @@ def every_symptom(
 ) -> Iterator[Symptom]:
     """All that there are: those of status, and what is no reason to call a volume degraded."""
     yield from administration.symptoms()
+    yield from few_mirror_symptoms(administration.facts.mirrors(), alone=administration.consensus.alone)
     if administration.register.bricks.rooms():  # before they were measured nothing is known
         room, used = administration.space.room(), administration.metadata.state.volume.used
         yield from room_symptoms(room, used, history.forecast(room.available), METADATA_FLOOR_BYTES)

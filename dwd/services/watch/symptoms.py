@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from dwd.model.ids import BrickId
+from dwd.placement.mirrors import MirrorCount
 from dwd.services.files.space import Room
 from dwd.services.upkeep.scrub import ScrubStatus
 from dwd.wire import health
@@ -108,6 +109,28 @@ def room_symptoms(room: Room, used: int, forecast: Forecast, metadata_floor: int
 def lost_mirror_symptoms(problems: Iterable[str]) -> Iterator[Symptom]:
     """Mirrors of the metadata that there could be, or were asked for."""
     return (Symptom(health.METADATA_MIRRORS, "metadata", text) for text in problems)
+
+
+def shown_mirrors(mirrors: MirrorCount, *, alone: bool) -> str:
+    """How many mirrors of the metadata there are, and why there are no more."""
+    said = f"{mirrors.counting} of {mirrors.wanted}"
+    if mirrors.counting >= mirrors.wanted:
+        return said
+    if not alone:
+        return f"{said}: in a cluster the other nodes have the metadata"
+    if mirrors.forced or mirrors.devices is None or mirrors.devices >= mirrors.wanted:
+        return f"{said}: the others are made as soon as bricks take them"
+    if not mirrors.devices:
+        return f"{said}: no brick is on another device than the data folder"
+    return f"{said}: too few devices, {mirrors.devices} with bricks beside that of the data folder"
+
+
+def few_mirror_symptoms(mirrors: MirrorCount, *, alone: bool) -> Iterator[Symptom]:
+    """Who has several devices expects to survive their loss; who has one does not."""
+    if alone and not mirrors.forced and mirrors.devices and max(mirrors.devices, mirrors.counting) < mirrors.wanted:
+        remedy = f"add a brick on another device, or say that it is enough: metadata_mirrors = {mirrors.devices}"
+        text = f"metadata mirrors: {shown_mirrors(mirrors, alone=alone)}; {remedy}"
+        yield Symptom(health.METADATA_MIRRORS, "devices", text)
 
 
 def scrub_symptoms(scrub: ScrubStatus) -> Iterator[Symptom]:
