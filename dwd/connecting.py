@@ -10,6 +10,7 @@ import trio
 from dwd.abroad import Abroad, connect_regions
 from dwd.adapters.brick_directory import BrickDirectory, open_brick
 from dwd.adapters.brick_places import BrickPlaces
+from dwd.adapters.budget_file import BudgetFile
 from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.folder_room import room_of
 from dwd.adapters.kept_files import KeptFiles
@@ -64,7 +65,7 @@ from dwd.services.upkeep.garbage import GarbageCollector
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.mirroring import Mirroring
 from dwd.services.upkeep.moving import Mover
-from dwd.services.upkeep.pacing import Budget, Pacer
+from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.protecting import Protecting
 from dwd.services.upkeep.questions import Questions
 from dwd.services.upkeep.read_leveling import ReadLeveling
@@ -226,8 +227,8 @@ class _Background:
 
 
 def _background(ground: Ground, serving: _Serving) -> _Background:
-    metadata, segments = serving.metadata, serving.segments
-    pacer = Pacer(Budget(), lambda: segments.counters.bytes_read + segments.counters.bytes_written)
+    metadata, segments, budget = serving.metadata, serving.segments, BudgetFile(ground.folder.path)
+    pacer = Pacer(budget.read(), lambda: segments.counters.bytes_read + segments.counters.bytes_written, budget.write)
     claims = Claims()
     rehousing = Rehousing(metadata, segments, claims, pacer)
     repacker = Repacker(metadata, segments)

@@ -7,6 +7,7 @@ from time import monotonic
 
 import attrs
 
+from dwd.codec.budget import Budget
 from dwd.config import program_version
 from dwd.gateways.admin import Served, ShowProgress, serve_verb
 from dwd.model.errors import NotServed, Refusal
@@ -19,7 +20,7 @@ from dwd.services.upkeep.brick_replacing import BrickReplacing
 from dwd.services.upkeep.fsck import Fsck
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.moving import Mover
-from dwd.services.upkeep.pacing import Budget, Pacer
+from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.protecting import Protecting
 from dwd.services.upkeep.questions import Questions
 from dwd.services.upkeep.scrub import Scrubber
@@ -247,7 +248,7 @@ def _served_protection(services: Answering) -> list[Served]:
         return _healing(services)
 
     async def heal_set(request: verbs_protection.HealSetRequest, _: ShowProgress) -> HealReport:
-        services.pacer.budget = _budget(services.pacer.budget, request)
+        await services.pacer.change(lambda now: _budget(now, request))
         services.healer.wake()
         return _healing(services)
 

@@ -37,6 +37,7 @@ from dwd.ports import BrickSpace
 ADMIN_SOCKET: Final = "dwd.sock"
 MOUNT_SOCKET: Final = "mount.sock"
 MUTES: Final = "mutes"  # see dwd.adapters.mute_file
+BUDGET: Final = "budget"  # see dwd.adapters.budget_file
 HTTP_PORT: Final = "http.port"  # see dwd.adapters.http_listener
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
@@ -53,6 +54,7 @@ _OURS: Final = frozenset(
     {
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "bricks"),
+        *(BUDGET, BUDGET + ".new"),
         *("unshipped", "cluster", "cluster.new"),  # see dwd.adapters.cluster_folder
         *(HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),
     }

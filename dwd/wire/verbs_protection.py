@@ -56,7 +56,7 @@ class HealStatusRequest(Request, frozen=True, kw_only=True):
 
 
 class HealSetRequest(Request, frozen=True, kw_only=True):
-    """Ask for another budget of background work, until the daemon ends. What is not given stays; 0 is no bound."""
+    """Ask for another budget of background work on this node. What is not given stays; 0 is no bound."""
 
     rate: Annotated[_Natural | None, option("bytes that it reads and writes each second, at most")] = None
     operations: Annotated[_Natural | None, option("shards that it reads and writes each second, at most")] = None

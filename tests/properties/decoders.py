@@ -22,6 +22,7 @@ import zstandard
 from dwd import cli, config
 from dwd.adapters import certificates, credentials, snapshot_files, sqlite_file
 from dwd.codec import (
+    budget,
     frame,
     join_token,
     known_addresses,
@@ -177,6 +178,7 @@ def _sealed_values() -> list[Decoder]:
     found: list[tuple[Any, Callable[[bytes], object], str]] = [
         (volume_identity, volume_identity.decode_identity, "identity_v*.bin"),
         (mirror_set, mirror_set.decode_mirror_set, "mirror_set_v*.bin"),
+        (budget, budget.decode_budget, "budget_v*.bin"),
         (mutes, mutes.decode_mutes, "mutes_v*.bin"),
         (reach, reach.decode_reach, "reach_v*.bin"),
         (node_settings, node_settings.decode_settings, "node_settings_v*.bin"),

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from dwd.codec.budget import Budget
 from dwd.model.topology import Standing
-from dwd.services.upkeep.pacing import Budget
 from dwd.wire.reports import StopReport, VersionReport
 from dwd.wire.reports_protection import HealReport, ScrubReport
 from dwd.wire.verbs import VERBS, StopRequest, VersionRequest

@@ -11,7 +11,9 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.codec.budget import Budget
 from dwd.model.units import MIB
+from dwd.services.timing.finishing import finishing
 
 _GLANCE_S: Final = 0.05  # how often it is looked whether the foreground does anything
 _SAMPLE_S: Final = 0.25  # how often its speed is measured, while it does
@@ -22,15 +24,6 @@ _BUSY_SHARE: Final = 0.125  # of the foreground's speed, for us while it is busy
 _BUSY_LEAST_BYTES_PER_S: Final = 8 * MIB  # and no less, or a busy volume would never heal
 _BUSY_MOST_BYTES_PER_S: Final = 40 * MIB  # nor more: bytes from memory are quick to read, and ours cost a processor
 _BUSY_S: Final = 1.0  # without a busy glance before the foreground counts as idle: it pauses between files
-
-
-@attrs.frozen
-class Budget:
-    """What background work may take at most; None: what the machine has."""
-
-    bytes_per_s: int | None = None
-    operations_per_s: int | None = None  # reads and writes of a shard
-    deadline_s: float | None = None  # what is degraded is to be whole so long after it was found, whatever else goes on
 
 
 @attrs.frozen
@@ -46,8 +39,13 @@ class PacingStatus:
 class Pacer:
     """The shared budget. `foreground` counts the bytes that files were read and written by, ever rising."""
 
-    def __init__(self, budget: Budget, foreground: Callable[[], int]) -> None:
+    def __init__(
+        self, budget: Budget, foreground: Callable[[], int], keep: Callable[[Budget], None] = lambda _: None
+    ) -> None:
+        """`keep` has a budget outlive the process; it blocks."""
         self.budget = budget
+        self._keep = keep
+        self._changing = trio.Lock()
         self.least_bytes_per_s = 0.0  # what a deadline demands
         self._foreground = foreground
         self._excused = 0
@@ -64,6 +62,13 @@ class Pacer:
     def is_unbounded(self) -> bool:
         """Whether nothing holds background work up now."""
         return self.budget.operations_per_s is None and self._rate(trio.current_time()) is None
+
+    async def change(self, changed: Callable[[Budget], Budget]) -> None:
+        """Go on with another budget, also after a restart. Raises StoreFailed: it cannot be kept."""
+        async with self._changing, finishing():
+            budget = changed(self.budget)
+            await trio.to_thread.run_sync(self._keep, budget)
+            self.budget = budget
 
     def excuse(self, length: int) -> None:
         """So many bytes that the foreground's counter rose by were our own."""

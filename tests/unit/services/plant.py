@@ -10,6 +10,7 @@ from typing import cast
 import trio
 
 from dwd.adapters.brick_directory import BrickDirectory, create_brick, open_brick
+from dwd.codec.budget import Budget
 from dwd.model.ids import ROOT, BrickId, Epoch, InodeNumber, LogIndex, NodeId, SegmentId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
@@ -41,7 +42,7 @@ from dwd.services.upkeep.converting import Converter
 from dwd.services.upkeep.garbage import GarbageCollector
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.moving import Mover
-from dwd.services.upkeep.pacing import Budget, Pacer
+from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.refitting import Refitter
 from dwd.services.upkeep.rehousing import Rehousing
 from dwd.services.upkeep.repacker import Repacker

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from dwd.adapters.folder_room import room_of
+from dwd.codec.budget import Budget
 from dwd.model.errors import BadConfig, BrickInUse, NotSafe, Overloaded, Stalled, TooSmall, UnknownBrick, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId
 from dwd.model.protection import Protection
@@ -17,7 +18,6 @@ from dwd.model.topology import Standing
 from dwd.namespace.commands import SetPolicy
 from dwd.services.bricks.conditions import Condition
 from dwd.services.upkeep import brick_replacing
-from dwd.services.upkeep.pacing import Budget
 from dwd.wire.reports_bricks import BrickReport
 from dwd.wire.verbs_bricks import BrickRemoveRequest, BrickReplaceRequest
 from tests.unit.services.office import Office

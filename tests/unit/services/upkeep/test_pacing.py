@@ -3,8 +3,9 @@
 import pytest
 import trio
 
+from dwd.codec.budget import Budget
 from dwd.model.units import MIB
-from dwd.services.upkeep.pacing import Budget, Pacer
+from dwd.services.upkeep.pacing import Pacer
 
 
 class Foreground:

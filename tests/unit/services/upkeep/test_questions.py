@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 import trio
 
+from dwd.codec.budget import Budget
 from dwd.model.errors import NamespaceRefusal, Refusal, UnknownBrick
 from dwd.model.ids import ROOT, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
 from dwd.namespace.commands import Link, SetPolicy, Unlink
-from dwd.services.upkeep.pacing import Budget
 from dwd.wire.reports_bricks import ExposureRow
 from dwd.wire.reports_protection import WhatIfReport, WhereReport
 from dwd.wire.verbs_protection import WhatIfLoseRequest, WhereRequest
