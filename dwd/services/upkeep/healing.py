@@ -43,6 +43,8 @@ _CENSUS_S: Final = 540.0  # then a brick that is here all the time is listed aga
 _SETTLE_S: Final = 0.5  # changes of bricks come in company
 _UNREADABLE_MAX: Final = 10_000  # remembered, so that a round does not try them again
 _UNREADABLE_S: Final = 600.0
+_AIM: Final = 0.8  # of a deadline: what is begun by then has the rest to end in
+_LATE_S: Final = 0.1  # behind that, all that is left is to be done in so long: as fast as it can
 _EXAMPLES: Final = 10  # of them, for people
 
 
@@ -208,7 +210,6 @@ class Healer:
                 return
             due = [d for d in self._diagnoses(chunk) if d.needs_work and d.urgency <= urgency and self._is_due(d)]
             if due:
-                self._pace()
                 for batch in self._rehousing.batches(await self._plan([d for d in due if d.urgency != FALLBACK])):
                     await planned.send(batch)
                 await self._strengthen([d for d in due if d.urgency == FALLBACK])
@@ -219,10 +220,10 @@ class Healer:
         return tried is None or trio.current_time() - tried >= _UNREADABLE_S
 
     def _pace(self) -> None:
-        """Say what the deadline demands."""
+        """Say what the deadline demands: before each batch, for a scrub or a drain takes a part of the rate."""
         since, deadline_s = self._tally.degraded_since, self._pacer.budget.deadline_s
         if deadline_s is not None and since is not None:
-            left = max(1.0, since + deadline_s - trio.current_time())
+            left = max(_LATE_S, since + _AIM * deadline_s - trio.current_time())
             self._pacer.least_bytes_per_s = self._tally.bytes_to_move / left
 
     async def _plan(self, diagnoses: list[Diagnosis]) -> list[Repair]:
@@ -261,6 +262,7 @@ class Healer:
         return attrs.evolve(diagnosis, suspects=frozenset(missing))
 
     async def _repair(self, repairs: Sequence[Repair]) -> None:
+        self._pace()
         outcomes = await self._rehousing.perform_all([Rebuild(one.segment, dict(one.mend)) for one in repairs])
         for repair, outcome in zip(repairs, outcomes, strict=True):
             if isinstance(outcome, SegmentLost):

@@ -61,7 +61,10 @@ class Pacer:
     @property
     def is_unbounded(self) -> bool:
         """Whether nothing holds background work up now."""
-        return self.budget.operations_per_s is None and self._rate(trio.current_time()) is None
+        now = trio.current_time()
+        if self._free_at > now:  # who waits for its turn does not glance, and the foreground only seems idle
+            return False
+        return self.budget.operations_per_s is None and self._rate(now) is None
 
     async def change(self, changed: Callable[[Budget], Budget]) -> None:
         """Go on with another budget, also after a restart. Raises StoreFailed: it cannot be kept."""
