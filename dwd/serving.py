@@ -178,6 +178,8 @@ def _served_bricks(bricks: BrickOperations) -> list[Served]:
         return await bricks.list()
 
     async def add(request: verbs_bricks.BrickAddRequest, _: ShowProgress) -> BrickReport:
+        if request.dry_run:
+            return await bricks.would_add(_folder(request.folder), request.weight, request.domain)
         return await bricks.add(_folder(request.folder), request.weight, request.domain)
 
     async def drain(request: verbs_bricks.BrickDrainRequest, show: ShowProgress) -> BrickReport:
@@ -190,6 +192,8 @@ def _served_bricks(bricks: BrickOperations) -> list[Served]:
         return report
 
     async def weigh(request: verbs_bricks.BrickWeighRequest, _: ShowProgress) -> BrickReport:
+        if request.dry_run:
+            return await bricks.would_weigh(BrickId(request.id), request.weight)
         return await bricks.weigh(BrickId(request.id), request.weight)
 
     async def balance(request: verbs_bricks.BrickBalanceRequest, show: ShowProgress) -> BalanceReport:

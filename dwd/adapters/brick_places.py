@@ -37,6 +37,11 @@ class BrickPlaces:
         """A brick's folder. Raises BadConfig: there is no such brick here."""
         return self._folder.brick(self._place(id_).path)
 
+    def check_addition(self, path: Path) -> None:
+        """Refuse a folder that add_place() would, and change nothing."""
+        self._check_free(path)
+        check_unused(path)
+
     def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
         """Make an absent or empty folder a brick, under an id that no brick of the volume ever had.
 

@@ -21,6 +21,7 @@ class BrickAddRequest(Request, frozen=True, kw_only=True):
     folder: Annotated[str, argument("an empty or absent folder, best on a disk of its own", PathKind.FOLDER)]
     weight: Annotated[float, option("its share of what is placed, against the other bricks'; 1 unless given")] = 1.0
     domain: Annotated[str, option("what it is lost together with, REGION/RACK/NODE; this node unless given")] = ""
+    dry_run: Annotated[bool, option(_DRY_RUN)] = False
 
 
 class BrickDrainRequest(Request, frozen=True, kw_only=True):
@@ -71,6 +72,7 @@ class BrickWeighRequest(Request, frozen=True, kw_only=True):
 
     id: Annotated[int, argument("the brick"), _ID]
     weight: Annotated[float, argument("its share of what is placed, against the other bricks'")]
+    dry_run: Annotated[bool, option(_DRY_RUN)] = False
 
 
 class BrickBalanceRequest(Request, frozen=True, kw_only=True):

@@ -75,6 +75,11 @@ class Bricks:
         self._standpoint: Standpoint | None = None
         self.changed = trio.Event()  # replaced whenever the set, a record or a condition changes
 
+    @property
+    def level(self) -> Level:
+        """At which the shards of a segment are kept apart."""
+        return self._level
+
     def spread_over(self, level: Level) -> None:
         """From now on shards of a segment are kept apart at this level."""
         self._level = level

@@ -5,6 +5,7 @@ are moved by the mover and the healer, which go by the records.
 """
 
 import math
+import os
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
@@ -15,12 +16,14 @@ from msgspec.structs import replace
 
 from dwd.model.errors import BadConfig, NothingToDo, Stalled
 from dwd.model.ids import BrickId, LogIndex, NodeId
+from dwd.model.shown import shown_name
 from dwd.model.topology import Domain, Standing, default_domain, parse_domain
 from dwd.model.units import NS_PER_S
 from dwd.namespace.records import BrickRecord
 from dwd.namespace.state import State
 from dwd.placement.balance import MovePlan, plan_balance
 from dwd.placement.holdings import holdings
+from dwd.placement.rendezvous import Candidate
 from dwd.services.metadata.snapshots import Beat, ShowProgress, Snapshots
 from dwd.services.segments.diagnosis import candidates
 from dwd.services.upkeep.brick_checks import DrainCost, check_drain, drain_cost
@@ -84,10 +87,8 @@ class BrickOperations:
         Raises:
             BadConfig, VolumeMismatch, BrickFault, NoSpace: it cannot become a brick.
         """
-        _check_weight(weight)
-        await check_folder(folder)
+        place = await self._check_new(folder, weight, domain)
         node = self.register.places.identity.node
-        place = parse_domain(domain) if domain else self._own_domain(node)
         async with self.register.changing():
             number = await self._unregistered(folder)
             if number is None:
@@ -97,6 +98,25 @@ class BrickOperations:
             await self.register.take_in(record)
         self.mover.balance()
         return self._report(number, Held(), dry_run=False)
+
+    async def would_add(self, folder: Path, weight: float, domain: str) -> BrickReport:
+        """What the balance behind add() would move. Raises as that does."""
+        place = await self._check_new(folder, weight, domain)
+        register = self.register
+        number = await self._unregistered(folder)
+        if number is None:
+            number = register.next_id()
+            await trio.to_thread.run_sync(register.places.check_addition, folder, abandon_on_cancel=True)
+        new = Candidate(number, weight, place.at(register.bricks.level, number))
+        planned = await self._plan_balance([*candidates(register.bricks, within_reserve=False), new])
+        report = self._report(number, Held(0, planned.least), dry_run=True)
+        return replace(report, path=shown_name(os.fsencode(folder)), standing="active", weight=weight)
+
+    async def _check_new(self, folder: Path, weight: float, domain: str) -> Domain:
+        """Where a new brick would stand. Raises BadConfig."""
+        _check_weight(weight)
+        await check_folder(folder)
+        return parse_domain(domain) if domain else self._own_domain(self.register.places.identity.node)
 
     def _own_domain(self, node: NodeId) -> Domain:
         """Where this node stands, by its record if it has one."""
@@ -174,15 +194,27 @@ class BrickOperations:
         self.mover.balance()
         return self._report(number, Held((await self.register.held(number)).shards), dry_run=False)
 
-    async def balance(self, *, dry_run: bool, show: ShowProgress) -> BalanceReport:
-        """Bring every brick to its share."""
-        known = candidates(self.register.bricks, within_reserve=False)
+    async def would_weigh(self, number: BrickId, weight: float) -> BrickReport:
+        """What the balance behind weigh() would move. Raises as that does."""
+        _check_weight(weight)
+        self.register.record(number)
+        known = [  # one that takes nothing now would take nothing then
+            attrs.evolve(one, weight=weight) if one.brick == number and one.weight else one
+            for one in candidates(self.register.bricks, within_reserve=False)
+        ]
+        held, planned = await self.register.held(number), await self._plan_balance(known)
+        return replace(self._report(number, Held(held.shards, planned.least), dry_run=True), weight=weight)
 
+    async def _plan_balance(self, known: Collection[Candidate], show: ShowProgress | None = None) -> MovePlan:
         def plan(state: State, _: Beat) -> MovePlan:
             held = holdings(state.segments(b"S"))
             return plan_balance(state.segments(b"S"), held, known, _BALANCE_MOVES_MAX)
 
-        planned = await self.snapshots.ask(plan, show)
+        return await self.snapshots.ask(plan, show)
+
+    async def balance(self, *, dry_run: bool, show: ShowProgress) -> BalanceReport:
+        """Bring every brick to its share."""
+        planned = await self._plan_balance(candidates(self.register.bricks, within_reserve=False), show)
         if not dry_run:
             self.mover.balance()
         to_move = planned.bytes + planned.left

@@ -61,6 +61,9 @@ class Places(Protocol):
     def path(self, id_: BrickId) -> Path:
         """A brick's folder. Raises BadConfig: there is no such brick here."""
 
+    def check_addition(self, path: Path) -> None:
+        """Refuse a folder that add_place() would, and change nothing."""
+
     def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
         """Make an absent or empty folder a brick."""
 

@@ -11,7 +11,7 @@ from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
 from dwd.wire.reports_bricks import BrickReport
-from dwd.wire.verbs_bricks import BrickAddRequest, BrickDrainRequest
+from dwd.wire.verbs_bricks import BrickAddRequest, BrickDrainRequest, BrickWeighRequest
 from tests.unit.services.office import Office
 
 SEVEN = BrickId(7)
@@ -33,6 +33,13 @@ async def balanced(office: Office) -> None:
             while not (status := office.plant.mover.status()).bytes_moved or status.balance_left:  # noqa: ASYNC110
                 await trio.sleep(0.005)
             nursery.cancel_scope.cancel()
+
+
+async def moved_by_a_balance(office: Office) -> int:
+    """The bytes of a whole one."""
+    office.plant.restart()
+    await office.plant.mover.rebalance()
+    return office.plant.mover.status().bytes_moved
 
 
 async def test_list_tells_all_of_every_brick(office: Office) -> None:
@@ -65,6 +72,26 @@ async def test_add_takes_a_folder_in_and_balances(office: Office, tmp_path: Path
     await balanced(office)
     assert (await office.register.held(SEVEN)).shards > 0
     await office.plant.check_bytes()
+
+
+async def test_dry_runs_of_add_and_weigh_say_what_then_moves(office: Office, tmp_path: Path) -> None:
+    """To within a shard for each brick; they change nothing, and refuse what the real ones would."""
+    await office.plant.fill(28)
+    new, index = tmp_path / "new", office.plant.state.index
+    rounding = 6 * (await office.register.held(BrickId(1))).bytes / 28
+    would = await office.ask(BrickReport, "brick add", BrickAddRequest(folder=str(new), dry_run=True))
+    assert (would.id, would.path, would.standing, would.dry_run) == (7, str(new), "active", True)
+    assert would.seconds
+    (tmp_path / "used" / "photos").mkdir(parents=True)
+    with pytest.raises(VolumeMismatch, match="not empty"):
+        await office.bricks.would_add(tmp_path / "used", 1.0, "")
+    assert (new.exists(), office.plant.state.index, len(office.places.identity.bricks)) == (False, index, 6)
+    await office.bricks.add(new, 1.0, "")
+    assert 0 < would.bytes_to_move == pytest.approx(await moved_by_a_balance(office), abs=rounding)
+    would = await office.ask(BrickReport, "brick weigh", BrickWeighRequest(id=7, weight=0.25, dry_run=True))
+    assert (would.weight, would.dry_run, office.register.weight(SEVEN)) == (0.25, True, 1.0)
+    await office.bricks.weigh(SEVEN, 0.25)
+    assert 0 < would.bytes_to_move == pytest.approx(await moved_by_a_balance(office), abs=rounding)
 
 
 @pytest.mark.parametrize("weight", [0.0, -1.0, 5e-324, 1e308, float("nan"), float("inf")])
