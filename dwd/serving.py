@@ -7,6 +7,7 @@ from time import monotonic
 
 import attrs
 
+from dwd.codec.budget import Budget
 from dwd.config import program_version
 from dwd.gateways.admin import Served, ShowProgress, serve_verb
 from dwd.model.errors import NotServed, Refusal
@@ -19,7 +20,7 @@ from dwd.services.upkeep.brick_replacing import BrickReplacing
 from dwd.services.upkeep.fsck import Fsck
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.moving import Mover
-from dwd.services.upkeep.pacing import Budget, Pacer
+from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.protecting import Protecting
 from dwd.services.upkeep.questions import Questions
 from dwd.services.upkeep.scrub import Scrubber
@@ -177,6 +178,8 @@ def _served_bricks(bricks: BrickOperations) -> list[Served]:
         return await bricks.list()
 
     async def add(request: verbs_bricks.BrickAddRequest, _: ShowProgress) -> BrickReport:
+        if request.dry_run:
+            return await bricks.would_add(_folder(request.folder), request.weight, request.domain)
         return await bricks.add(_folder(request.folder), request.weight, request.domain)
 
     async def drain(request: verbs_bricks.BrickDrainRequest, show: ShowProgress) -> BrickReport:
@@ -189,6 +192,8 @@ def _served_bricks(bricks: BrickOperations) -> list[Served]:
         return report
 
     async def weigh(request: verbs_bricks.BrickWeighRequest, _: ShowProgress) -> BrickReport:
+        if request.dry_run:
+            return await bricks.would_weigh(BrickId(request.id), request.weight)
         return await bricks.weigh(BrickId(request.id), request.weight)
 
     async def balance(request: verbs_bricks.BrickBalanceRequest, show: ShowProgress) -> BalanceReport:
@@ -247,7 +252,7 @@ def _served_protection(services: Answering) -> list[Served]:
         return _healing(services)
 
     async def heal_set(request: verbs_protection.HealSetRequest, _: ShowProgress) -> HealReport:
-        services.pacer.budget = _budget(services.pacer.budget, request)
+        await services.pacer.change(lambda now: _budget(now, request))
         services.healer.wake()
         return _healing(services)
 

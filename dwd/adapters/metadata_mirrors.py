@@ -8,11 +8,12 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
+from dwd.adapters.brick_identity import examine_superblock, forget_cached_superblock, load_superblock
 from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.disk_thread import DiskThread
 from dwd.adapters.metadata_mirror import MirrorFolder, brick_at, read_set
@@ -24,8 +25,8 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import BrickFault, CorruptStore, DwError, StoreFailed, WalFault
 from dwd.model.ids import BrickId
 from dwd.model.units import MIB, div_ceil
-from dwd.placement.mirrors import choose_mirrors
-from dwd.ports import MirrorPlan
+from dwd.placement.mirrors import MirrorCount, choose_mirrors
+from dwd.ports import MirrorPlan, Rot
 
 _LOG_BYTES_MIN: Final = 64 * MIB  # a mirror's log may have so much, or half of the state store, before a new snapshot
 _ROOM_BYTES: Final = 32 * MIB  # a brick with less beside two snapshots is not chosen
@@ -33,6 +34,8 @@ _REST_S: Final = 10.0  # before a brick is tried again that failed
 _ANSWER_S_MAX: Final = 10.0  # a disk that takes longer for something small does not count as here
 _FILL_S_MAX: Final = 60.0  # for a new log; and for a snapshot, beside the time that its size takes
 _COPY_BYTES_S_MIN: Final = 4 * MIB  # of a disk that works
+
+_Result = TypeVar("_Result")
 
 _log = logging.getLogger(__name__)
 
@@ -51,11 +54,13 @@ class MetadataMirrors:
         self._locks = locks
         self._said = newest  # what the disks say
         self._wanted = wanted if wanted is not None or newest is None else newest.wanted
+        self._losses = 0  # that the strongest policy bears
         self._resting: dict[BrickId, float] = {}
         self._joining: dict[BrickId, tuple[int, bytes, FileWal | None]] = {}
         self._lost: dict[BrickId, str] = {}
         self._crowded: frozenset[BrickId] = frozenset()  # they would be mirrors if they had room
         self._room_wanted = 0
+        self._devices: int | None = None
         self._copying: dict[BrickId, DiskThread] = {}  # snapshots take long: the log must not wait behind them
         self._changing = threading.Lock()
         wal.publish_with(self._publish)
@@ -75,6 +80,10 @@ class MetadataMirrors:
             said.append(f"{wanting}{self._say_crowded(crowded)}")
         return tuple(said)
 
+    def count(self) -> MirrorCount:
+        """How many there are, and could be."""
+        return MirrorCount(len(self._wal.counting), self._number, self._wanted is not None, self._devices)
+
     def _say_crowded(self, crowded: Collection[BrickId]) -> str:
         if not crowded:
             return ""
@@ -84,7 +93,7 @@ class MetadataMirrors:
 
     @property
     def _number(self) -> int:
-        return self._identity.protection.m + 1 if self._wanted is None else self._wanted
+        return max(self._identity.protection.m, self._losses) + 1 if self._wanted is None else self._wanted
 
     # ---- the set of those that count ----
 
@@ -148,13 +157,16 @@ class MetadataMirrors:
 
     # ---- what there should be ----
 
-    def survey(self) -> MirrorPlan:
+    def survey(self, losses: int) -> MirrorPlan:
         """Look at every brick, drop mirrors that have gone, and say what is to be done. Blocks.
+
+        `losses`: the bricks that the strongest policy of a directory or file may lose.
 
         Raises:
             WalFault, StoreFailed: the data folder's log or state store has gone, and there are mirrors to restore it
                 from: the process must end.
         """
+        self._losses = losses
         if self._wal.counting:
             self._wal.own.check_there()
             self._check_store()
@@ -164,6 +176,7 @@ class MetadataMirrors:
         self._tidy(here, following)
         self._room_wanted = 2 * self._store_bytes() + _ROOM_BYTES
         able, crowded = self._able(here, counting)
+        self._devices = len({*able.values(), *crowded.values()} - {self._folder.space().device})
         chosen = self._choose(able, counting)
         self._crowded = frozenset(
             brick for brick, device in crowded.items() if brick in self._choose({**able, brick: device}, able)
@@ -256,6 +269,54 @@ class MetadataMirrors:
     def _check_store(self) -> None:
         if not self._folder.store.exists():
             raise StoreFailed(f"{self._folder.store} has gone while it was in use")
+
+    # ---- what has rotted ----
+
+    def verify(self, *, mend: bool) -> list[Rot]:
+        """Read the superblocks of all bricks that are here, and their mirrors. Blocks; the log goes on meanwhile."""
+        found: list[Rot] = []
+        for brick, folder in self._here().items():
+            found += self._verify_superblock(brick, folder.path.parent, mend=mend)
+            found += self._verify_mirror(brick, folder, mend=mend)
+        if mend and any(rot.what == "mirror" for rot in found):
+            self._change()  # which writes the set anew, too
+        return found
+
+    def _verify_superblock(self, brick: BrickId, path: Path, *, mend: bool) -> list[Rot]:
+        def examine() -> list[str]:
+            forget_cached_superblock(path)
+            _, damaged = examine_superblock(path)
+            if damaged and mend:
+                load_superblock(path)
+            return [f"{path / copy}: {reason}" for copy, reason in damaged.items()]
+
+        try:
+            details = self._wal.thread_of(brick).call(examine, _ANSWER_S_MAX)
+        except DwError as failure:
+            details = [str(failure)]
+        return [Rot(brick, "superblock", detail) for detail in details]
+
+    def _verify_mirror(self, brick: BrickId, folder: MirrorFolder, *, mend: bool) -> Iterator[Rot]:
+        copy, volume = self._wal.copy_of(brick), self._identity.volume
+        if copy is None:
+            return
+
+        def read() -> bool:
+            folder.verify_snapshot(volume)
+            folder.verify_log(volume, copy.first_sequence, copy.synced_sequence)
+            return folder.has_sound_set()
+
+        length = self._store_bytes() + copy.file_bytes  # a state store that has gone must cost no mirror
+        try:
+            knows_the_set = self._beside_the_log(brick, read, length)
+        except DwError as failure:
+            if mend:
+                self._wal.drop(brick, str(failure))
+                self._resting.pop(brick, None)  # until it has joined again there is a mirror less
+            yield Rot(brick, "mirror", str(failure))
+            return
+        if not knows_the_set:
+            yield Rot(brick, "mirror", f"{folder.path}: the set of mirrors is damaged or missing")
 
     # ---- the steps ----
 
@@ -350,9 +411,12 @@ class MetadataMirrors:
 
     def _take_snapshot(self, brick: BrickId) -> None:
         folder, volume = MirrorFolder.of(self._paths()[brick]), self._identity.volume
-        patience = _FILL_S_MAX + self._store_bytes() / _COPY_BYTES_S_MIN
+        self._beside_the_log(brick, lambda: folder.take_snapshot(self._folder.store, volume), self._store_bytes())
+
+    def _beside_the_log(self, brick: BrickId, work: Callable[[], _Result], length: int) -> _Result:
+        """Have so many bytes read or written on a brick. Raises BrickFault: it takes too long; and what `work` does."""
         thread = self._copying.setdefault(brick, DiskThread(f"snapshot-{brick}"))
-        thread.call(lambda: folder.take_snapshot(self._folder.store, volume), patience)
+        return thread.call(work, _FILL_S_MAX + length / _COPY_BYTES_S_MIN)
 
     def _note_lost(self, brick: BrickId, reason: str) -> None:
         self._lost[brick] = reason

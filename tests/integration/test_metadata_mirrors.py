@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.integration.conftest import MakeDaemon
-from tests.integration.daemon import Daemon, dwd, wait_until
+from tests.integration.daemon import Daemon, dwd, flip, wait_until
 
 BODY = b"x" * 5000
 
@@ -20,6 +20,12 @@ def status(daemon: Daemon) -> dict[str, Any]:
     """What the daemon says of itself."""
     report: dict[str, Any] = json.loads(dwd("status", "--json", "--data", daemon.data).out)
     return report
+
+
+def mirror_findings(daemon: Daemon) -> list[str]:
+    """What `dwd health` says of them."""
+    findings = json.loads(dwd("health", "detail", "--json", "--data", daemon.data).out)["findings"]
+    return [str(found) for found in findings if found["code"] == "DWFS_METADATA_MIRRORS"]
 
 
 def counting(daemon: Daemon) -> int:
@@ -56,11 +62,13 @@ def mirrored(make_daemon: MakeDaemon) -> Daemon:
 
 
 def test_without_mirrors_nothing_is_written_for_them(daemon: Daemon) -> None:
-    """One device: no copies, and status does not complain."""
+    """One device: no copies, and status says so without complaining."""
     fill(daemon, 2)
     assert list(daemon.data.glob("bricks/*/metadata")) == []
     assert not (daemon.data / "mirrors").exists()
     assert status(daemon)["problems"] == []
+    assert status(daemon)["metadata_mirrors"] == "0 of 3: no brick is on another device than the data folder"
+    assert mirror_findings(daemon) == []
 
 
 @pytest.mark.parametrize("gone", [("identity", "wal", "store", "mirrors"), ("wal",), ("store",), ("identity",)])
@@ -98,6 +106,32 @@ def test_a_mirror_that_is_deleted_is_replaced(mirrored: Daemon) -> None:
     mirrored.start()
     assert_there(mirrored, 5)
     assert_there(mirrored, 5, b"g")
+
+
+def test_rot_in_mirrors_and_superblocks_is_found_and_mended(mirrored: Daemon) -> None:
+    """Fsck names each file; the scrub counts and mends them, and then a mirror that had rotted restores the volume."""
+    fill(mirrored, 5)
+    snapshots = [next(mirrored.brick(index).glob("metadata/snapshot*.db")) for index in (0, 1)]
+    rotten = [*snapshots, next(mirrored.brick(2).glob("metadata/wal/*.wal")), mirrored.brick(4) / "superblock.copy"]
+    superblock = rotten[-1].read_bytes()
+    for path in rotten[:-1]:
+        flip(path, 4096 + 20)
+    flip(rotten[-1], 20)
+    findings = json.loads(mirrored.fsck().out)["findings"]
+    assert [(found["code"], found["subject"]) for found in findings] == [
+        *(("damaged-mirror", f"brick {number}") for number in (1, 2, 3)),
+        ("damaged-superblock", "brick 5"),
+    ]
+    assert all(path.name in found["detail"] for path, found in zip(rotten, findings, strict=True))
+    scrub = dwd("scrub", "start", "--wait", "--json", "--data", mirrored.data)
+    assert (scrub.code, json.loads(scrub.out)["damaged"]) == (1, 4)
+    assert (counting(mirrored), rotten[-1].read_bytes()) == (6, superblock)
+    mirrored.assert_sound()
+    mirrored.kill()
+    for name in ("wal", "store"):
+        shutil.rmtree(mirrored.data / name)
+    mirrored.start()
+    assert_there(mirrored, 5)
 
 
 @pytest.fixture
@@ -141,6 +175,22 @@ def test_distinct_devices_are_used_by_themselves(make_daemon: MakeDaemon, disks:
     assert re.search("restored from the mirror on brick [12]:", daemon.log())
     client = daemon.client()
     assert client.lookup(b"small11999") is not None
+
+
+@pytest.mark.mount
+def test_there_are_as_many_as_the_strongest_policy_wants(make_daemon: MakeDaemon, disks: list[Path]) -> None:
+    """As far as the devices go; that they are too few is a warning, and the volume is not degraded by it."""
+    bricks = [*(disk / "brick" for disk in disks), disks[0] / "second"]
+    daemon = make_daemon("--protection", "Replica2", *(word for one in bricks for word in ("--brick", str(one))))
+    daemon.start()
+    wait_until(lambda: counting(daemon) == 2)
+    assert (status(daemon)["metadata_mirrors"], mirror_findings(daemon)) == ("2 of 2", [])
+    assert dwd("protect", "/", "1+3", "--data", daemon.data).code == 0
+    wait_until(lambda: counting(daemon) == 3)
+    assert status(daemon)["metadata_mirrors"].startswith("3 of 4: too few devices")
+    (finding,) = mirror_findings(daemon)
+    assert "3 of 4" in finding
+    assert not any("mirror" in problem for problem in status(daemon)["problems"])
 
 
 def test_a_new_data_folder_takes_nothing_from_a_living_daemon(mirrored: Daemon, tmp_path: Path) -> None:

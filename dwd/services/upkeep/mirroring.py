@@ -1,42 +1,103 @@
 """Keep the metadata mirrored on as many bricks as it should be: look every now and then, and take the steps.
 
 One step at a time, and no more than one snapshot is written at a time: mirrors must not slow down what they mirror.
+Mirrors and superblocks are verified between two turns, when no step changes their files.
 """
 
+import logging
+from functools import partial
 from typing import Final
 
 import trio
 
 from dwd.model.ids import BrickId
-from dwd.ports import Mirrors
+from dwd.namespace.state import State
+from dwd.ports import Mirrors, Rot
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.timing.beats import next_beat
+from dwd.services.timing.leisure import Leisure
 
 _PERIOD_S: Final = 2.0
+_POLICIES_S: Final = 600.0  # a policy that is set is heeded at once; that one has gone can wait
+_CHUNK: Final = 256  # policies read before others get their turn
+
+_log = logging.getLogger(__name__)
 
 
 class Mirroring:
     """The task that owns the mirrors."""
 
-    def __init__(self, consensus: Consensus, mirrors: Mirrors) -> None:
+    def __init__(self, consensus: Consensus, state: State, mirrors: Mirrors) -> None:
         self._consensus = consensus
+        self._state = state
         self._mirrors = mirrors
+        self._busy = trio.Lock()
+        self._turned = trio.Event()  # replaced after each turn
+        self._scrubbed = self._last_scrub()
+        self._losses = 0
+        self._policies_read = (0, float("-inf"))  # how many had been set by then, and when
 
     async def run(self) -> None:
         """Never returns."""
         while True:
-            await self.turn()
+            await self._follow_scrub()
+            async with self._busy:
+                await self.turn()
+                self._turned.set()
+                self._turned = trio.Event()
             await next_beat(_PERIOD_S)
+
+    async def verify(self, *, mend: bool = False) -> list[Rot]:
+        """Read the mirrors and superblocks of this node; what is damaged."""
+        async with self._busy:
+            found = await trio.to_thread.run_sync(partial(self._mirrors.verify, mend=mend))
+        for rot in found:
+            _log.warning("the %s on brick %d is damaged: %s", rot.what, rot.brick, rot.detail)
+        return found
+
+    async def scrub(self) -> int:
+        """Verify and mend; how much was damaged. The steps stay with run(): a scrub may be cancelled at any time."""
+        found = await self.verify(mend=True)
+        if found:
+            await self._turned.wait()
+        return len(found)
+
+    async def _follow_scrub(self) -> None:
+        """The scrub runs where the group is led: every other node sees to its own bricks when a pass has ended."""
+        finished = self._last_scrub()
+        if finished not in {0, self._scrubbed}:
+            self._scrubbed = finished
+            if not self._consensus.leads:
+                await self.verify(mend=True)
+
+    def _last_scrub(self) -> int:
+        record = self._state.scrub()
+        return 0 if record is None else record.finished
 
     async def turn(self) -> None:
         """Look once, and do what is due."""
-        plan = await trio.to_thread.run_sync(self._mirrors.survey)
+        await self._read_policies()
+        plan = await trio.to_thread.run_sync(self._mirrors.survey, self._losses)
         for brick in plan.leave:
             self._mirrors.leave(brick)
         for brick in plan.join if self._consensus.alone else ():  # a node of several has the others for that
             await self._join(brick)
         for brick in plan.renew:
             await self._renew(brick)
+
+    async def _read_policies(self) -> None:
+        """Not at each turn: a range makes the state store sort all that is pending."""
+        known, at = self._policies_read
+        if known == self._state.policies_set and trio.current_time() - at < _POLICIES_S:
+            return
+        self._policies_read = self._state.policies_set, trio.current_time()
+        leaving = (one.previous for one in self._state.conversions())  # bytes have it until they are converted
+        losses, leisure = max((one.m for one in leaving if one is not None), default=0), Leisure()
+        for seen, (_, policy) in enumerate(self._state.policies(), 1):
+            losses = max(losses, 0 if policy.protection is None else policy.protection.m)
+            if seen % _CHUNK == 0:
+                await leisure.rest()
+        self._losses = losses
 
     async def _join(self, brick: BrickId) -> None:
         if not self._consensus.is_even:

@@ -13,6 +13,7 @@ from dwd.model.topology import Level
 from dwd.model.units import NS_PER_S
 from dwd.namespace import keys
 from dwd.namespace.region_rows import has_copy_abroad
+from dwd.placement.mirrors import MirrorCount
 from dwd.ports import DurableStore
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.mounts import Mounts
@@ -34,6 +35,7 @@ from dwd.services.watch.symptoms import (
     domain_symptoms,
     healing_symptoms,
     mode_symptoms,
+    shown_mirrors,
 )
 from dwd.wire import health
 from dwd.wire.health import Symptom
@@ -64,6 +66,7 @@ class NodeFacts:
     pid: int
     started: float  # trio's clock
     wal_bytes: Callable[[], int]
+    mirrors: Callable[[], MirrorCount]
     metadata_symptoms: Callable[[], tuple[Symptom, ...]]  # of its mirrors, and of the other nodes
     level: Level  # what the settings say is to be survived
     unmet: str  # what else they ask for in vain
@@ -127,6 +130,7 @@ class Administration:
             conversions=conversions,
             metrics=self.metrics_at,
             ui=self.ui_at,
+            metadata_mirrors=shown_mirrors(self.facts.mirrors(), alone=self.consensus.alone),
         )
 
     def problems(self) -> tuple[str, ...]:
