@@ -1,5 +1,6 @@
 import itertools
 import random
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from dwd.model.errors import SegmentLost
 from dwd.model.ids import ShardIndex
 from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX
 from dwd.model.protection import PROFILES, Protection, parse_protection
+from dwd.model.units import MIB
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 NAMES = [profile.name for profile in PROFILES]
@@ -101,20 +103,32 @@ def test_every_loss_of_wide_modes_is_recovered(name: str) -> None:
     recover_every_loss(parse_protection(name), 8)
 
 
-@settings(max_examples=60)
-@given(protection=st.sampled_from(PROFILES), data=st.data())
-def test_segments_of_every_size_survive_the_loss_of_any_m(protection: Protection, data: st.DataObject) -> None:
-    """Empty, of one byte, shorter than its shards, at the edges of blocks, and full: the bytes come back."""
-    k, edge = protection.k, protection.k * BLOCK_BYTES
-    sizes = [0, 1, max(0, k - 1), k, edge - 1, edge, edge + 1, SEGMENT_BYTES_MAX - 1, SEGMENT_BYTES_MAX]
-    size = data.draw(st.sampled_from([size for size in sizes if size <= SEGMENT_BYTES_MAX]) | st.integers(0, 1 << 18))
-    length = protection.shard_length(size)
+def recover_segment(protection: Protection, size: int, lost: Collection[int]) -> None:
+    """The bytes of a segment come back without these shards."""
+    k, length = protection.k, protection.shard_length(size)
     original = bytes(pattern(size, seed=size))
     shards = shards_of(protection, bytearray(original.ljust(k * length, b"\0")), length)
-    lost = data.draw(st.lists(st.sampled_from(sorted(shards)), max_size=protection.m, unique=True))
     left = {index: body for index, body in shards.items() if index not in lost}
     found = Codec(protection).reconstruct(left, [ShardIndex(i) for i in range(k)], length)
     assert b"".join(found[ShardIndex(i)] for i in range(k))[:size] == original
+
+
+@pytest.mark.parametrize("protection", PROFILES, ids=NAMES)
+def test_every_profile_at_every_edge(protection: Protection) -> None:
+    """Empty, of one byte, shorter than its shards, at the edges of blocks, and full; the first m shards are lost."""
+    k, edge = protection.k, protection.k * BLOCK_BYTES
+    for size in (0, 1, k - 1, k, edge - 1, edge, edge + 1, 4 * MIB, SEGMENT_BYTES_MAX - 1, SEGMENT_BYTES_MAX):
+        recover_segment(protection, size, range(protection.m))
+
+
+@settings(max_examples=60)
+@given(protection=st.sampled_from(PROFILES), data=st.data())
+def test_segments_of_every_size_survive_the_loss_of_any_m(protection: Protection, data: st.DataObject) -> None:
+    """At the edges and between them, whichever shards are lost."""
+    k, edge = protection.k, protection.k * BLOCK_BYTES
+    sizes = [0, 1, k - 1, k, edge - 1, edge, edge + 1, SEGMENT_BYTES_MAX - 1, SEGMENT_BYTES_MAX]
+    size = data.draw(st.sampled_from(sizes) | st.integers(0, 1 << 18))
+    recover_segment(protection, size, data.draw(st.sets(st.integers(0, protection.width - 1), max_size=protection.m)))
 
 
 @settings(derandomize=True, deadline=None, max_examples=150)
