@@ -69,6 +69,10 @@ class RecordPositions:
 
         That record still holds an entry at or before `durable`: its term is asked for after a restart.
         """
+        return next((sequence for sequence, index in reversed(self._marks) if index <= durable), 0)
+
+    def release(self, durable: LogIndex) -> int:
+        """The same, for the log itself: nobody asks about an earlier index afterwards."""
         while len(self._marks) > 1 and self._marks[1][1] <= durable:
             self._marks.popleft()
         return self._marks[0][0] if self._marks and self._marks[0][1] <= durable else 0

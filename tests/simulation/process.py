@@ -365,6 +365,6 @@ class Process:
         self._point()
         self.node.offer_snapshot(snapshot.manifest)
         self.node.compact(LogIndex(max(0, index - self._options.trailing_entries)))
-        storage.wal.forget_before(self._positions.needed_from(LogIndex(storage.snapshots.oldest_index)))
+        storage.wal.forget_before(self._positions.release(LogIndex(storage.snapshots.oldest_index)))
         self._checkers.stepped(self)
         self._world.happened["snapshot taken"] += 1

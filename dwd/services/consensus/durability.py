@@ -255,7 +255,7 @@ class Durability:
     async def release(self) -> None:
         """Let the log forget what it need not keep."""
         needed = self._forget(self._store.durable_index)
-        await trio.to_thread.run_sync(self._wal.forget_before, self._positions.needed_from(needed))
+        await trio.to_thread.run_sync(self._wal.forget_before, self._positions.release(needed))
 
     # The tasks
 

@@ -100,6 +100,16 @@ def test_needed_record_still_holds_a_durable_entry() -> None:
         assert needed > min(durable / 2, 1000) - 130
 
 
+def test_a_mirror_that_asks_does_not_keep_the_log_from_forgetting() -> None:
+    """It asks about a later index than the log, which reaches back to the older snapshot: that then grew for ever."""
+    positions = RecordPositions()
+    for sequence in range(1, 1001):
+        positions.note(sequence, entries(1, sequence, sequence))
+    older = positions.needed_from(LogIndex(500))
+    assert positions.needed_from(LogIndex(900)) > older > 0
+    assert positions.release(LogIndex(500)) == older
+
+
 def test_replaced_entries_hold_nothing_back_and_give_nothing_away() -> None:
     """A record whose entries were replaced later does not count as holding them."""
     positions = RecordPositions()
