@@ -55,7 +55,7 @@ _SNAPSHOTS: Final = "snapshots"
 _OURS: Final = frozenset(
     {
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
-        *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "bricks"),
+        *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks"),
         *(BUDGET, BUDGET + ".new"),
         *("unshipped", "cluster", "cluster.new"),  # see dwd.adapters.cluster_folder
         *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),

@@ -292,7 +292,7 @@ class MetadataMirrors:
 
         try:
             details = self._wal.thread_of(brick).call(examine, _ANSWER_S_MAX)
-        except DwError as failure:
+        except (DwError, OSError) as failure:  # its disk may have died since it was found here
             details = [str(failure)]
         return [Rot(brick, "superblock", detail) for detail in details]
 
@@ -309,7 +309,7 @@ class MetadataMirrors:
         length = self._store_bytes() + copy.file_bytes  # a state store that has gone must cost no mirror
         try:
             knows_the_set = self._beside_the_log(brick, read, length)
-        except DwError as failure:
+        except (DwError, OSError) as failure:
             if mend:
                 self._wal.drop(brick, str(failure))
                 self._resting.pop(brick, None)  # until it has joined again there is a mirror less
