@@ -124,7 +124,7 @@ class Healer:
             self._rounds += 1
             for urgency in sorted(tally.by_urgency):
                 await self._walk(urgency, changed)
-            if not changed.is_set() and not tally.failed:
+            if not (changed.is_set() or tally.failed or tally.absent):
                 self._diagnostician.censuses.clear()
         finally:
             self._active = False
@@ -208,7 +208,9 @@ class Healer:
         for chunk in self._chunks():
             if changed.is_set():
                 return
-            due = [d for d in self._diagnoses(chunk) if d.needs_work and d.urgency <= urgency and self._is_due(d)]
+            wrong = [d for d in self._diagnoses(chunk) if d.needs_work and d.urgency <= urgency]
+            due = list(filter(self._is_due, wrong))
+            self._tally.absent += sum(len(d.suspects) for d in wrong if not self._is_due(d))
             if due:
                 for batch in self._rehousing.batches(await self._plan([d for d in due if d.urgency != FALLBACK])):
                     await planned.send(batch)
@@ -259,6 +261,7 @@ class Healer:
         segment = diagnosis.segment
         missing = [i for i in sorted(diagnosis.suspects) if not await self._segments.is_sound(segment, i)]
         self._diagnostician.found(segment.id, [(i, segment.bricks[i]) for i in diagnosis.suspects.difference(missing)])
+        self._tally.absent += len(missing)
         return attrs.evolve(diagnosis, suspects=frozenset(missing))
 
     async def _repair(self, repairs: Sequence[Repair]) -> None:

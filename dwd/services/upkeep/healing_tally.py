@@ -64,6 +64,7 @@ class Tally:
     away: int = 0
     no_brick: int = 0
     failed: int = 0
+    absent: int = 0  # shards that bricks lacked: only the censuses know of them, so those stay for another round
     problem: str = ""
     bytes_left: int = 0
     bytes_to_move: int = 0  # read and written

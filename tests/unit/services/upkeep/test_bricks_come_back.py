@@ -7,6 +7,7 @@ import trio
 
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import BrickId
+from dwd.model.topology import Standing
 from tests.unit.services.plant import LENGTH, Plant
 
 
@@ -60,3 +61,19 @@ async def test_what_a_census_misses_is_the_healers_alone(tmp_path: Path) -> None
     await plant.healer.heal()
     status = plant.healer.status()
     assert (status.shards_rebuilt, status.mending.waiting, plant.bricks.faults(BrickId(2))) == (4, 0, 0)
+
+
+async def test_what_an_emptied_brick_cannot_take_is_not_forgotten(tmp_path: Path) -> None:
+    """The round after would call all whole, and `what-if` count on shards that are not there."""
+    plant = Plant(tmp_path)
+    await plant.fill(2)
+    for path in plant.path(2).rglob("shards/*/*"):
+        path.unlink()
+    plant.stand(2, Standing.ACTIVE, weight=0.0)
+    for _ in range(3):
+        await plant.healer.heal()
+        assert (plant.healer.status().state, plant.healer.status().no_brick) == ("waiting", 2)
+    assert [len(plant.healer.bad_shards()(segment)) for segment in plant.state.segments(b"S")] == [1, 1]
+    plant.stand(2, Standing.ACTIVE)
+    await plant.healer.heal()
+    await plant.check_whole()
