@@ -134,8 +134,8 @@ class SegmentWriter:
     def _place(
         self, segment: SegmentId, wanted: Protection, margin: int, avoided: set[BrickId], *, full: bool
     ) -> _Placement:
-        """Choose bricks with room; when too few have, into the reserve, which compaction lives on."""
-        margin = max(margin, self._bricks.margin_due(wanted, avoided))
+        """Choose bricks with room; when too few have for `margin`, into the reserve, which compaction lives on."""
+        due = max(margin, self._bricks.margin_due(wanted, avoided))
         for within_reserve in (False, True):
             candidates = [
                 candidate
@@ -143,12 +143,12 @@ class SegmentWriter:
                 if candidate.brick not in avoided
             ]
             chooser = Chooser(candidates)
-            if chooser.bricks > margin:
+            if chooser.bricks > due:
                 protection = chooser.fitting(wanted)
                 chosen = chooser.place(segment, protection)
                 return _Placement(protection, chosen, frozenset(avoided), within_reserve)
-            if within_reserve and chooser.bricks:
-                takers = f"{chooser.bricks} bricks take shards, and these bytes need {margin + 1} to stay as safe"
+            if chooser.bricks > (0 if within_reserve else margin):
+                takers = f"{chooser.bricks} bricks take shards, and these bytes need {due + 1} to be safe"
                 raise NoSpace(f"{takers}; add a brick, or make room")
         raise self._nowhere(avoided, full=full)
 

@@ -53,9 +53,9 @@ async def test_full_bricks_cost_new_data_width_and_never_margin(plant: Plant) ->
         return (await plant.write(plant.make(b"%d" % plant.state.index))).protection
 
     assert await written(0, range(1, 3)) == Protection(2, 2)
-    assert await written(MIB, range(3, 6)) == Protection(2, 2)  # in the reserve: it was let in before they filled
-    with pytest.raises(NoSpace, match="need 3"):
-        await written(0, range(3, 5))
+    assert await written(MIB, range(3, 4)) == Protection(1, 2)
+    with pytest.raises(NoSpace, match="need 3"):  # nor is the reserve for new data
+        await written(MIB, range(4, 5))
 
 
 async def test_rot_in_three_shards_at_three_places(plant: Plant) -> None:
