@@ -31,10 +31,8 @@ def waiting(state: State, first: InodeNumber, limit: int) -> list[ArrivalRecord]
     return [records.ARRIVAL.decode(raw) for _, raw in rows]
 
 
-def drop(state: State, number: InodeNumber, seen: LogIndex | None) -> bool:
-    """Forget an arrival if it is the one that was seen; whether it was."""
+def drop(state: State, number: InodeNumber, seen: LogIndex | None) -> None:
+    """Forget an arrival if it is the one that was seen."""
     known = find(state, number)
-    if known is None or known.changed != seen:
-        return False
-    state.delete(keys.arrival(number))
-    return True
+    if known is not None and known.changed == seen:
+        state.delete(keys.arrival(number))

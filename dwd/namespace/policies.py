@@ -9,7 +9,7 @@ are: it is given what is stronger, and never what is weaker.
 """
 
 import errno
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
@@ -86,12 +86,21 @@ def effective(state: State, number: InodeNumber, default: Protection) -> Protect
     return default if inode is None or inode.protection is None else inode.protection
 
 
+def ruler(state: State, number: InodeNumber) -> Inode:
+    """The nearest with a policy of its own, of a directory that has a name and those above it; or the root."""
+    return next((one for one in _upwards(state, state.inode(number)) if has_own(state, one)), None) or state.inode(ROOT)
+
+
 def ruling(state: State, number: InodeNumber) -> Protection | None:
-    """The nearest policy on or above a directory that has a name: what it has once all conversions are done."""
-    directory = state.inode(number)
-    while directory.number != ROOT and not has_own(state, directory):
-        directory = state.inode(directory.parent)
-    return directory.protection
+    """What a directory that has a name has once all conversions are done."""
+    return ruler(state, number).protection
+
+
+def _upwards(state: State, directory: Inode | None) -> Iterator[Inode]:
+    """It refuses nothing, for no outcome may depend on it."""
+    while directory is not None:
+        yield directory
+        directory = None if directory.number == ROOT else state.find_inode(directory.parent)
 
 
 def strongest(protections: Iterable[Protection], default: Protection) -> Protection:
@@ -124,18 +133,24 @@ def _changed(state: State, inode: Inode, protection: Protection | None) -> Inode
     return inode if inode.protection == protection else state.change(inode, protection=protection)
 
 
-def on_arrival(state: State, moved: Inode, parent: Inode) -> Protection | None:
-    """What an inode has once it has moved into `parent`; what is left to do for it is noted.
+def on_arrival(state: State, moved: Inode, source: Inode, parent: Inode) -> Protection | None:
+    """What an inode has once it has moved from `source` into `parent`; what is left to do for it is noted.
 
-    While there is a conversion, its value does not tell what its bytes have, or what is below it.
+    Under a conversion its value does not tell what its bytes have, or what is below it.
     """
-    if moved.protection == parent.protection and not state.converting:
+    if moved.protection == parent.protection and not _is_under_conversion(state, moved, source, parent):
         return moved.protection
     if not (moved.is_regular or moved.is_directory) or has_own(state, moved):
         return moved.protection
     others = (moved.protection,) if has_other_names(moved) else ()
     arrivals.note(state, moved.number, parent.number, *others)
     return parent.protection if moved.is_regular else moved.protection
+
+
+def _is_under_conversion(state: State, moved: Inode, source: Inode, parent: Inode) -> bool:
+    if not state.converting:
+        return False
+    return any(one.number in state.converting for one in (moved, *_upwards(state, source), *_upwards(state, parent)))
 
 
 def on_link(state: State, linked: Inode, parent: Inode) -> None:
@@ -165,15 +180,18 @@ def put_conversion(state: State, op: PutConversion) -> Done:
         raise NamespaceRefusal(errno.EOVERFLOW)
     started = state.time if known is None else known.started
     state.put_conversion(ConversionRecord(state.index, inode.number, op.protection, op.previous, op.state, started))
+    arrival = arrivals.find(state, inode.number) if inode.is_directory else None
+    if arrival is not None and inode.protection == op.protection == ruling(state, inode.number):
+        arrivals.drop(state, inode.number, arrival.changed)  # this is what it waited for
     return Done()
 
 
 def drop_conversion(state: State, op: DropConversion) -> Done:
-    """Forget one, or an arrival: no command makes both, so what was seen tells which."""
-    if arrivals.drop(state, op.number, op.seen):
-        return Done()
+    """Forget one; where there is none, an arrival. The outcome is the same on a replica that never noted that."""
     known = state.conversion(op.number)
-    if known is not None:
+    if known is None:
+        arrivals.drop(state, op.number, op.seen)
+    else:
         check_seen(op.seen, known)
         state.drop_conversion(op.number)
     return Done()

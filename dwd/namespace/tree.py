@@ -255,17 +255,18 @@ def _move(state: State, op: Rename, moved: Inode, victim: Inode | None, source: 
     else:
         touched.append(change_directory(state, source, -1, links=-carried))
         touched.append(change_directory(state, target, 1 - gone, links=carried - lost))
-    arrived = _arrive(state, moved, target, from_elsewhere=op.parent != op.new_parent)
+    arrived = _arrive(state, moved, source, target)
     state.put_entry(op.new_parent, op.new_name, arrived)
     return Done((arrived, *touched), orphans)
 
 
-def _arrive(state: State, moved: Inode, parent: Inode, *, from_elsewhere: bool) -> Inode:
+def _arrive(state: State, moved: Inode, source: Inode, parent: Inode) -> Inode:
+    from_elsewhere = source.number != parent.number
     return state.change(
         moved,
         ctime=state.time,
         parent=parent.number if moved.is_directory else InodeNumber(0),
-        protection=policies.on_arrival(state, moved, parent) if from_elsewhere else moved.protection,
+        protection=policies.on_arrival(state, moved, source, parent) if from_elsewhere else moved.protection,
         read_level=parent.read_level if from_elsewhere and not moved.is_directory else moved.read_level,
     )
 
@@ -278,8 +279,8 @@ def _exchange(state: State, op: Rename, moved: Inode, other: Inode | None, sourc
         return Done((moved,))
     swing = (1 if other.is_directory else 0) - (1 if moved.is_directory else 0)
     apart = op.parent != op.new_parent
-    there = _arrive(state, moved, target, from_elsewhere=apart)
-    here = _arrive(state, other, source, from_elsewhere=apart)
+    there = _arrive(state, moved, source, target)
+    here = _arrive(state, other, target, source)
     state.put_entry(op.parent, op.name, here)
     state.put_entry(op.new_parent, op.new_name, there)
     left = change_directory(state, state.inode(op.parent), 0, links=swing if apart else 0)

@@ -76,9 +76,12 @@ class Arriving:
             elif inode.is_regular and (row.others or not self._is_converted_anyway(row.parent)):
                 files[row.number] = row
         await self._settle()
-        problem = await self._rewrite(files, undone)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._strengthen_meanwhile)
+            problem = await self._rewrite(files, undone)
+            nursery.cancel_scope.cancel()
         for row in rows:
-            if row.number not in undone:
+            if row.number not in undone and row.number not in self._metadata.state.converting:
                 self._metadata.submit(DropConversion(row.number, row.changed), lambda _: None)
         self._metadata.pump()
         if self._metadata.is_behind:
@@ -125,6 +128,18 @@ class Arriving:
         except NamespaceRefusal:
             return False
         return done.inodes[0].protection == best
+
+    async def _strengthen_meanwhile(self) -> None:
+        """Rewriting may take hours: a file with several names must not have the weakest one's mode for so long."""
+        while True:
+            await next_beat(_LOOK_S)
+            first = InodeNumber(0)
+            while rows := arrivals.waiting(self._metadata.state, first, ARRIVALS_AT_ONCE):
+                for row in rows:
+                    if row.others and (file := self._named(row.number)) is not None:
+                        await self._strengthen(file, row)
+                first = InodeNumber(rows[-1].number + 1)
+                await trio.lowlevel.checkpoint()
 
     async def _rewrite(self, files: Mapping[InodeNumber, ArrivalRecord], undone: set[InodeNumber]) -> str:
         """Write their bytes anew; those of which some may be left come into `undone`. Says why, if they wait."""

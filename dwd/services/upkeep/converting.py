@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from dwd.model.errors import BrickFault, NoSpace, NothingToDo
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
 from dwd.namespace import arrivals
 from dwd.namespace.commands import DropConversion, PutConversion, SetPolicy, SetProtection
@@ -28,7 +28,7 @@ from dwd.namespace.converting import (
     estimate,
     plan_policy_walk,
 )
-from dwd.namespace.policies import effective
+from dwd.namespace.policies import effective, ruler
 from dwd.namespace.records import ConversionRecord, ConversionState
 from dwd.namespace.state import State
 from dwd.namespace.store import Store
@@ -169,7 +169,7 @@ class Converter:
         self._wake.set()
 
     def status(self) -> tuple[ConversionStatus, ...]:
-        """An immutable snapshot: every conversion that is not done, and one for each directory where arrivals wait."""
+        """An immutable snapshot: every conversion that is not done, and one for each policy with arrivals."""
         return (*map(self._status_of, self._metadata.state.conversions()), *self._arrived())
 
     def _arrived(self) -> Iterator[ConversionStatus]:
@@ -177,10 +177,10 @@ class Converter:
         state = self._metadata.state
         came: defaultdict[InodeNumber, list[int]] = defaultdict(list)
         for row in arrivals.waiting(state, InodeNumber(0), ARRIVALS_AT_ONCE):
-            came[row.parent].append(row.time)
+            parent = state.find_inode(row.parent)
+            came[ruler(state, row.parent).number if parent is not None and parent.links else ROOT].append(row.time)
         for number, times in came.items():
-            directory = state.find_inode(number)
-            its = None if directory is None else directory.protection
+            its = state.inode(number).protection
             status = ConversionStatus(number, its, its, ConversionState.RUNNING, min(times))
             yield attrs.evolve(status, files_total=len(times), problem=self.arriving.problem)
 

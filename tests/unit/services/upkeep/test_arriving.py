@@ -1,5 +1,6 @@
 """What is moved under another policy gets it soon, and until then it is seen that it has not."""
 
+import errno
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -8,8 +9,11 @@ import trio
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
-from dwd.namespace.commands import Command, Link, PutConversion, Relocate, Rename, SetProtection, Unlink
+from dwd.namespace import arrivals
+from dwd.namespace.commands import Command, DropConversion, Link, PutConversion, Relocate, Rename, SetProtection, Unlink
 from dwd.namespace.locating import resolve
+from dwd.namespace.outcomes import Refused
+from dwd.namespace.records import ConversionState
 from dwd.wire.reports_protection import WhereReport
 from dwd.wire.verbs_protection import WhereRequest
 from tests.unit.services.office import Office
@@ -134,6 +138,22 @@ async def test_what_leaves_a_conversion_half_done(office: Office) -> None:
     move(office, "/scratch/a", "/safe")
     await converted(office)
     assert await modes(office, "/safe/a") == {("Replica3", "Replica3")}
+
+
+async def test_a_conversion_elsewhere_costs_a_move_nothing(office: Office) -> None:
+    """One that is paused may stay for months."""
+    await protect(office, "/safe", "Replica2")
+    move(office, "/scratch/a", "/scratch/proj")
+    move(office, "/scratch/proj/sub", "/scratch")
+    assert arrivals.waiting(office.plant.state, ROOT, 1) == []
+
+
+async def test_no_outcome_depends_on_an_arrival(office: Office) -> None:
+    """A replica that applied the rename with an older program has no row, and outcomes are compared."""
+    move(office, "/scratch/proj", "/safe")
+    (row,) = arrivals.waiting(office.plant.state, ROOT, 2)
+    office.plant.do(PutConversion(row.number, None, None, ConversionState.RUNNING))
+    assert office.plant.do(DropConversion(row.number, row.changed)) == Refused(errno.ESTALE)
 
 
 async def test_a_moved_file_that_cannot_be_read_waits(office: Office) -> None:
