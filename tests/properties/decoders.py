@@ -336,6 +336,7 @@ def _texts() -> list[Decoder]:
     found: list[tuple[Callable[[str], object], tuple[str, ...]]] = [
         (protection.parse_protection, ("4+2", "Replica3", "RAID6", "ReedSolomon(8+4)", "raid6(6+2)", "None")),
         (cluster.parse_address, ("10.0.0.5:7420", "[fd00::5]:7420", "host.example:1")),
+        (cluster.parse_area, ("eu", "eu/a", "eu/a/r1")),
         (cluster.parse_read_level, ("strong", "local")),
         (topology.parse_domain, ("eu/r1/n1", "eu/z/r1/n1")),
         (tiers.parse_tier, ("smb", "high-stakes")),

@@ -38,7 +38,7 @@ _ELSEWHERE: Final = {
     "dwd.services.regions.conflict_operations._compared": "a file of a user, which is text or is not shown",
     "dwd.services.segments.segment_reading.SegmentReader._compute": "the erasure code, which has checksums before it",
     "dwd.services.segments.segment_reading._Computation.from_memory": "the erasure code, which has checksums before it",
-    "dwd.services.upkeep.converting.Converter.run": "of another protection",
+    "dwd.services.upkeep.converting.Converter._run": "of another protection",
     "dwd.services.watch.history.History.since": "columns of our own",
 } | dict.fromkeys(
     (
