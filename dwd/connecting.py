@@ -186,7 +186,7 @@ class _Serving:
         """What a connection calls."""
         metadata, space = self.metadata, self.space
         reader = FileReader(metadata.state, self.segments, lambda: 0.0 if consensus.alone else _CATCH_UP_S)
-        writer = FileWriter(metadata, self.segments, space)
+        writer = FileWriter(metadata, self.segments, space, self.mounts.recalling)
         freshness = Freshness(metadata.state, consensus.reads, consensus.standing)
         others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness)
         return MountServices(*others, lambda s: peer_of(s).pid, self.tracing, abroad.forwarding, abroad.levels)

@@ -26,23 +26,15 @@ from dwd.model.shown import shown_name
 from dwd.wire.messages import Barrier, Goodbye, Welcome
 from dwfs import polling, unmasking
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
-from dwfs.cache.foresight import Foresight
-from dwfs.cache.names import NameCache
+from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
 from dwfs.client import Client
 from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
 from dwfs.connecting import ClientOptions
 from dwfs.embedded import EmbeddedDaemon
-from dwfs.engine.ahead import Ahead
-from dwfs.engine.directories import Directories
-from dwfs.engine.feeding import Feeder
-from dwfs.engine.files import Files
-from dwfs.engine.flusher import Flusher
-from dwfs.engine.inodes import Inodes
+from dwfs.engine.assembly import Engine, assemble
+from dwfs.engine.leasing import boot_clock
 from dwfs.engine.listener import Listener
-from dwfs.engine.namespace import Namespace
-from dwfs.engine.orphans import Orphans
 from dwfs.handles import Handles
 from dwfs.heirs import given_up
 from dwfs.interrupting import Interrupter
@@ -67,15 +59,11 @@ log = logging.getLogger(__name__)
 
 
 @attrs.frozen
-class Engine:
-    """The parts that app.run() starts and stops."""
+class Parts:
+    """What app.run() starts and stops."""
 
     client: Client
-    dirty: Dirty
-    flusher: Flusher
-    feeder: Feeder
-    orphans: Orphans
-    listener: Listener
+    engine: Engine
     operations: Operations
     interrupter: Interrupter
     watch: Watch
@@ -83,71 +71,19 @@ class Engine:
     looks: LookServer
 
 
-def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Engine:
+def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Parts:
     """Introduce the parts to each other."""
-    coherence, references, names, handles, dirty = Coherence(), References(), NameCache(), Handles(), Dirty()
     watch = Watch()
-    listener = Listener(coherence, references, drop_pages)
+    listener = Listener(Coherence(Leases(boot_clock)), References(), drop_pages)
     TRACER.own_rate = options.trace_rate
     client = Client(_client_options(mountpoint, volume, options), listener, watch)
     patience = Patience(client.silence)
-    inodes = Inodes(client, coherence, dirty)
-    flusher = Flusher(client, dirty, inodes, handles, patience)
-    orphans = Orphans(client, references, dirty, inodes, flusher.blocks)
-    feeder = Feeder(client, coherence, inodes, dirty, handles, feed_pages)
-    foresight = Foresight(inodes.cache, names)
-    ahead = Ahead(
-        client=client,
-        options=options,
-        coherence=coherence,
-        inodes=inodes,
-        foresight=foresight,
-        flusher=flusher,
-        handles=handles,
-        patience=patience,
-    )
-    listener.introduce(client, orphans, flusher, feeder, ahead)
-    directories = Directories(
-        client=client,
-        coherence=coherence,
-        inodes=inodes,
-        names=names,
-        ahead=ahead,
-        references=references,
-        handles=handles,
-    )
-    files = Files(
-        client=client,
-        options=options,
-        coherence=coherence,
-        inodes=inodes,
-        dirty=dirty,
-        flusher=flusher,
-        feeder=feeder,
-        orphans=orphans,
-        references=references,
-        handles=handles,
-    )
-    namespace = Namespace(
-        client=client,
-        options=options,
-        coherence=coherence,
-        inodes=inodes,
-        names=names,
-        foresight=foresight,
-        ahead=ahead,
-        dirty=dirty,
-        flusher=flusher,
-        orphans=orphans,
-        references=references,
-        files=files,
-        directories=directories,
-    )
-    operations = Operations(namespace, files, directories, orphans, coherence)
-    reporter = Reporter(client, dirty, operations.traffic)
-    interrupter = _interrupter(client, patience, handles, mountpoint)
-    looks = LookServer(os.fsencode(volume.data), client, names, coherence, reporter, interrupter)
-    return Engine(client, dirty, flusher, feeder, orphans, listener, operations, interrupter, watch, reporter, looks)
+    engine = assemble(client, listener, options, patience, feed_pages)
+    operations = Operations(engine.namespace, engine.files, engine.directories, engine.orphans, engine.coherence)
+    reporter = Reporter(client, engine.dirty, operations.traffic)
+    interrupter = _interrupter(client, patience, engine.handles, mountpoint)
+    looks = LookServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)
+    return Parts(client, engine, operations, interrupter, watch, reporter, looks)
 
 
 def _client_options(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> ClientOptions:
@@ -180,41 +116,38 @@ async def run(
     Raises:
         DwError: it cannot be mounted.
     """
-    engine = build(mountpoint, volume, options)
+    parts = build(mountpoint, volume, options)
     gc.freeze()  # what is there by now stays: the collector need not look at all of it time and again
     async with trio.open_nursery() as nursery:
-        welcome: Welcome = await nursery.start(engine.client.run)
-        await nursery.start(engine.flusher.run)
-        nursery.start_soon(engine.feeder.run)
-        nursery.start_soon(engine.orphans.run)
-        nursery.start_soon(engine.listener.run)
-        nursery.start_soon(engine.interrupter.run)
-        nursery.start_soon(engine.reporter.run)
-        nursery.start_soon(engine.reporter.run_spans)
+        welcome: Welcome = await nursery.start(parts.client.run)
+        await parts.engine.start(nursery)
+        nursery.start_soon(parts.interrupter.run)
+        nursery.start_soon(parts.reporter.run)
+        nursery.start_soon(parts.reporter.run_spans)
         nursery.start_soon(_give_back_memory)
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            relay = _mount(mountpoint, volume, options, engine)
-            await _serve(mountpoint, engine, partial(ready, welcome.problems), signals)
+            relay = _mount(mountpoint, volume, options, parts)
+            await _serve(mountpoint, parts, partial(ready, welcome.problems), signals)
         if relay is not None:
             relay.end()  # told to stop before INIT came to libfuse
-        loss = await _finish(engine)
+        loss = await _finish(parts)
         pyfuse3.close(unmount=True)
         nursery.cancel_scope.cancel()
     return loss
 
 
-def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, engine: Engine) -> InitRelay | None:
+def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: Parts) -> InitRelay | None:
     try:
-        pyfuse3.init(engine.operations, str(mountpoint), options.for_fuse(volume.data))
+        pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.data))
     except RuntimeError as error:
         raise Fault(f"the kernel did not mount {mountpoint}: {error}; the log has what fusermount3 said") from error
-    return unmasking.install(polling.install(engine.watch))
+    return unmasking.install(polling.install(parts.watch))
 
 
-async def _serve(mountpoint: Path, engine: Engine, ready: Callable[[], None], signals: AsyncIterator[int]) -> None:
+async def _serve(mountpoint: Path, parts: Parts, ready: Callable[[], None], signals: AsyncIterator[int]) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_stop_at_signal, signals)
-        nursery.start_soon(_announce, mountpoint, engine, ready)
+        nursery.start_soon(_announce, mountpoint, parts, ready)
         await pyfuse3.main()
         nursery.cancel_scope.cancel()
 
@@ -233,13 +166,13 @@ async def _give_back_memory() -> None:
         give_back_freed_memory()
 
 
-async def _announce(mountpoint: Path, engine: Engine, ready: Callable[[], None]) -> None:
-    await engine.operations.initialized.wait()
+async def _announce(mountpoint: Path, parts: Parts, ready: Callable[[], None]) -> None:
+    await parts.operations.initialized.wait()
     device = await trio.to_thread.run_sync(device_of_mount, mountpoint)
     await trio.to_thread.run_sync(_raise_read_ahead, device)
     log.info("mounted at %s", mountpoint)
     ready()
-    await engine.looks.run(device)
+    await parts.looks.run(device)
 
 
 def _raise_read_ahead(device: str) -> None:
@@ -250,21 +183,21 @@ def _raise_read_ahead(device: str) -> None:
         log.info("read-ahead stays as it is: %s", error)
 
 
-async def _finish(engine: Engine) -> str:
+async def _finish(parts: Parts) -> str:
     """No request comes any more: send what is dirty, make it durable, say goodbye. Returns as run() does."""
     is_durable = False
     with trio.move_on_after(_LAST_FLUSH_S_MAX):
         try:
-            await engine.flusher.drain()
-            await engine.client.call(Barrier())
+            await parts.engine.flusher.drain()
+            await parts.client.call(Barrier())
             is_durable = True
-            await engine.reporter.tell()
-            await engine.reporter.tell_spans()
-            await engine.client.call(Goodbye())
+            await parts.reporter.tell()
+            await parts.reporter.tell_spans()
+            await parts.client.call(Goodbye())
         except DwError as error:
             log.error("the last of the data may not be durable: %s", error)  # noqa: TRY400  a Fault needs no traceback
-    if engine.dirty.unstored_bytes:
-        log.error("%d bytes could not be sent to the daemon and are lost", engine.dirty.unstored_bytes)
-    if lost := engine.flusher.lost_files():
+    if parts.engine.dirty.unstored_bytes:
+        log.error("%d bytes could not be sent to the daemon and are lost", parts.engine.dirty.unstored_bytes)
+    if lost := parts.engine.flusher.lost_files():
         return f"what was written to {lost} of its files could not be stored, and is lost"
     return "" if is_durable else "its daemon did not confirm that the last changes are safe"

@@ -27,6 +27,7 @@ from dwd.namespace.outcomes import Done
 from dwd.wire.messages import (
     Changed,
     Granted,
+    LeasesRecalled,
     Mutate,
     Mutation,
     Orphaned,
@@ -346,7 +347,7 @@ class Client:
 
     def _deliver(self, frame: Frame) -> None:
         answer = decode_answer(frame.body)
-        if isinstance(answer, Recall | Orphaned | Granted):
+        if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled):
             self._observer.pushed(answer)
             return
         payload = memoryview(frame.payload)[: frame.payload_length]

@@ -1,20 +1,70 @@
 """What a mount's requests are to the daemon: which are answered from the state, and what holding them costs."""
 
-from collections.abc import Callable
+import errno
+from collections.abc import Callable, Collection
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeAlias, assert_never
 
+from dwd.gateways.mount_services import MountServices
+from dwd.model.cluster import ReadLevel
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
+from dwd.namespace import queries
+from dwd.namespace.commands import FileData
+from dwd.namespace.outcomes import Outcome, Refused
 from dwd.wire import messages as wire
 
 _NUMBER: Final = attrgetter("number")
 # What is answered from the state, and which inode says how fresh that must be.
-QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
+_QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
     wire.Lookup: attrgetter("parent"),
     **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
     wire.VolumeSpace: lambda _: ROOT,
 }
+
+
+AtOnce: TypeAlias = (
+    wire.Lookup | wire.GetInode | wire.ReadDirectory | wire.GetXattr | wire.ListXattrs | wire.VolumeSpace
+)
+
+
+def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None:
+    """How fresh the state must be for a request; None: as it is."""
+    about = _QUERIES.get(type(request))
+    if about is not None:
+        return services.freshness.level(about(request))
+    return ReadLevel.STRONG if isinstance(request, wire.Renew) else None
+
+
+def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:
+    """What the state says. Raises NamespaceRefusal."""
+    state = services.metadata.state
+    match query:
+        case wire.Lookup(parent=parent, name=name):
+            return wire.Found(queries.lookup(state, parent, name))
+        case wire.GetInode(number=number):
+            return wire.Found(state.find_inode(number))
+        case wire.ReadDirectory():
+            return wire.EntryRows(*queries.list_rows(state, query.number, query.cookie, query.entries_max))
+        case wire.GetXattr(number=number, name=name):
+            value = state.find_xattr(state.inode(number).number, name)
+            return failed(NamespaceRefusal(errno.ENODATA)) if value is None else wire.Value(value)
+        case wire.ListXattrs(number=number):
+            return wire.Names(tuple(queries.list_xattrs(state, number)))
+        case wire.VolumeSpace():
+            return wire.Space(services.space.total(), services.space.room().available, state.volume.inodes)
+        case _:
+            assert_never(query)
+
+
+def changed(outcome: Outcome) -> wire.Reply:
+    """An outcome as a mount is told."""
+    return failed(NamespaceRefusal(outcome.number)) if isinstance(outcome, Refused) else wire.Changed(outcome)
+
+
+def changes(files: Collection[FileData]) -> bool:
+    """Whether there is more than when files were read last: for that nobody waits until another region has it."""
+    return any(data.ranges or data.inline or data.mtime is not None for data in files)
 
 
 def brings(query: wire.Request) -> int:

@@ -6,7 +6,7 @@ until the state is known to be fresh wait together, and are then answered togeth
 """
 
 import errno
-from collections.abc import Awaitable, Collection
+from collections.abc import Awaitable
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -16,16 +16,18 @@ from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.codec.memory import Buffer
 from dwd.gateways.attending import attend
 from dwd.gateways.channel import Channel
-from dwd.gateways.mount_queries import QUERIES, brings, failed
+from dwd.gateways.mount_leases import Foreseen, granted, in_the_way, standing
+from dwd.gateways.mount_queries import answer_to, brings, changed, changes, level_of
 from dwd.gateways.mount_services import MountServices
 from dwd.gateways.places import Place, Places
 from dwd.gateways.request_traces import RequestTraces
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Overloaded, Unreachable
-from dwd.model.limits import CONNECTIONS_MAX, DIRECTORY_PAGE_ENTRIES_MAX, FLIGHTS_MAX, FRAME_PAYLOAD_BYTES_MAX
+from dwd.model.ids import LeaseId
+from dwd.model.limits import CONNECTIONS_MAX, FLIGHTS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.units import MIB
-from dwd.namespace import queries
-from dwd.namespace.commands import FileData, Link, MakeNode, SetXattr, StoreData
+from dwd.namespace.commands import Link, MakeNode, SetXattr, StoreData
+from dwd.namespace.lease_commands import TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.services.files.mounts import Mount
@@ -63,6 +65,7 @@ class MountConnection:
         self._in_turn = False  # the reading task is handling frames, and will send what they bring
         self._changes = False  # this turn has brought something for the log
         self._submitted = False  # and that is not applied yet
+        self._foreseen = Foreseen()
         self._slow = 0
         self._held_bytes = 0
         self._eased = trio.Event()  # replaced each time that less is in hand
@@ -140,8 +143,8 @@ class MountConnection:
         self._flush()
         while self._is_full:
             await self._eased.wait()
-        changes, self._changes = self._changes, False
-        if changes and metadata.is_behind:
+        brought, self._changes = self._changes, False
+        if brought and metadata.is_behind:
             await metadata.catch_up()  # who only reads need not wait for that
 
     @property
@@ -168,18 +171,22 @@ class MountConnection:
             self._greeted = True
             self._start(frame, self._hello(request))
             return True
-        if self._mount is None:
+        if (mount := self._mount) is None:
             return False
         if self._traces.is_on:
             self._traces.came(frame.correlation, request, context)
-        self._perform(frame, request, self._mount, is_fresh=self._services.freshness.is_given)
+        is_fresh = self._services.freshness.is_given  # then the log is here, too, and keeps the order by itself
+        if self._foreseen.are_under_way and not (is_fresh or (isinstance(request, wire.Mutate) and request.stamp)):
+            self._start(frame, self._behind(self._foreseen.all_ended(), frame, request, mount), frame.payload_length)
+        else:
+            self._perform(frame, request, mount, is_fresh=is_fresh)
         return True
 
     def _perform(self, frame: Frame, request: wire.Request, mount: Mount, *, is_fresh: bool) -> None:
         traced = self._traces.enter(frame.correlation) if self._traces.traced else None
         try:
             check_request(request)
-            level = None if is_fresh else self._level(request)
+            level = None if is_fresh else level_of(self._services, request)
             if level is None:
                 self._dispatch(frame, request, mount)
             else:
@@ -192,10 +199,21 @@ class MountConnection:
             if traced is not None:
                 self._traces.leave(traced)
 
-    def _level(self, request: wire.Request) -> ReadLevel | None:
-        """How fresh the state must be for a query; None: as it is."""
-        about = QUERIES.get(type(request))
-        return None if about is None else self._services.freshness.level(about(request))
+    def _when_clear(self, frame: Frame, request: wire.Request, mount: Mount) -> None:
+        """Wait for leases of others. It is not in hand meanwhile: their holders may wait for what comes behind it."""
+
+        def go_on() -> None:
+            if self._nursery is not None:
+                self._perform(frame, request, mount, is_fresh=True)
+
+        obstacles = partial(in_the_way, self._services.metadata.state, mount.session, request)
+        self._services.mounts.recalling.when_clear(obstacles, go_on)
+
+    async def _behind(self, ended: trio.Event, frame: Frame, request: wire.Request, mount: Mount) -> None:
+        await ended.wait()
+        self._perform(frame, request, mount, is_fresh=False)
+        self._ask_for_stale()
+        self._services.metadata.pump()
 
     def _ask_for_stale(self) -> None:
         """Answer the queries of this turn that must wait, when they may be answered."""
@@ -238,33 +256,26 @@ class MountConnection:
         if not in_turn:
             self._flush()
 
-    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, PLR0915, C901 - one line a request
+    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, C901 - one line a request
         services, correlation = self._services, frame.correlation
         state = services.metadata.state
         if self._submitted and not isinstance(request, wire.Mutate | wire.Store):
             self._submitted = False
             services.metadata.pump()  # whoever asks sees what it has sent before, also if one read brought both
+        if in_the_way(state, mount.session, request):
+            self._when_clear(frame, request, mount)
+            return
         match request:
             case wire.Mutate():
                 self._changes = self._submitted = True
                 self._mutate(frame, request, mount)
-            case wire.Lookup(parent=parent, name=name):
-                self._answer(correlation, wire.Found(queries.lookup(state, parent, name)))
-            case wire.GetInode(number=number):
-                self._answer(correlation, wire.Found(state.find_inode(number)))
             case wire.Read():
                 self._read(frame, request)
             case wire.Store():
                 self._changes = self._submitted = True
                 self._store(frame, request, mount)
-            case wire.ReadDirectory():
-                self._answer(correlation, self._list(request))
-            case wire.GetXattr(number=number, name=name):
-                self._answer(correlation, self._xattr(state.find_xattr(state.inode(number).number, name)))
-            case wire.ListXattrs(number=number):
-                self._answer(correlation, wire.Names(tuple(queries.list_xattrs(state, number))))
-            case wire.VolumeSpace():
-                self._answer(correlation, self._space())
+            case wire.Renew():
+                self._answer(correlation, standing(state, mount.session))
             case wire.Barrier():
                 self._answer_durable(correlation, wire.Acknowledged())
             case wire.Release(numbers=numbers):
@@ -283,6 +294,8 @@ class MountConnection:
                 self._start(frame, self._goodbye(mount))
             case wire.Hello():
                 raise BadRequest("a second Hello")
+            case _:
+                self._answer(correlation, answer_to(services, request))
 
     async def _hello(self, hello: wire.Hello) -> wire.Reply:
         check_request(hello)
@@ -299,6 +312,8 @@ class MountConnection:
     def _mutate(self, frame: Frame, request: wire.Mutate, mount: Mount) -> None:
         if isinstance(request.operation, LeaveWhiteout) and not self._services.mounts.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "a cluster leaves no whiteouts")
+        if isinstance(request.operation, TakeLease) and not self._services.mounts.grants_leases:
+            raise NamespaceRefusal(errno.EOPNOTSUPP, "no leases among regions, or beside a node of an older version")
         if self._services.forwarding.is_sent(request.operation):
             self._start(frame, self._change_there(request, mount))
             return
@@ -306,12 +321,16 @@ class MountConnection:
             self._check_room(request, mount)
 
         def done(outcome: Outcome) -> None:
-            if self._services.levels.is_far(outcome):
+            if request.stamp:
+                self._foreseen.ended()
+            if isinstance(request.operation, TakeLease) and isinstance(outcome, Done):
+                self._answer(frame.correlation, granted(self._services.metadata.state, LeaseId(outcome.value)))
+            elif self._services.levels.is_far(outcome):
                 self._start(frame, self._answer_far(outcome, wire.Changed(outcome)))
             else:
-                self._answer(frame.correlation, _changed(outcome))
+                self._answer(frame.correlation, changed(outcome))
 
-        self._services.metadata.submit(
+        self._services.mounts.recalling.submit(
             request.operation,
             done,
             session=mount.session,
@@ -319,9 +338,11 @@ class MountConnection:
             answered=request.answered,
             stamp=request.stamp,
         )
+        if request.stamp:
+            self._foreseen.submitted()
 
     async def _change_there(self, request: wire.Mutate, mount: Mount) -> wire.Reply:
-        return _changed(await self._services.forwarding.change(mount.session, request))
+        return changed(await self._services.forwarding.change(mount.session, request))
 
     async def _answer_far(self, outcome: Done, reply: wire.Reply) -> wire.Reply:
         await self._services.levels.reached(outcome)
@@ -352,10 +373,10 @@ class MountConnection:
 
         def done(outcome: Outcome) -> None:
             if isinstance(outcome, Refused) or outcome.value:  # it counts files whose home is elsewhere
-                self._answer(frame.correlation, _changed(outcome if isinstance(outcome, Refused) else _NOT_AT_HOME))
+                self._answer(frame.correlation, changed(outcome if isinstance(outcome, Refused) else _NOT_AT_HOME))
                 return
             reply = wire.Stored(outcome.inodes, self._services.space.room().available)
-            if _changes(request.files) and self._services.levels.is_far(outcome):
+            if changes(request.files) and self._services.levels.is_far(outcome):
                 self._start(frame, self._answer_far(outcome, reply))
             elif request.durable:
                 self._answer_durable(frame.correlation, reply)
@@ -387,18 +408,6 @@ class MountConnection:
 
         self._slow += 1
         self._services.metadata.when_durable(durable)
-
-    def _space(self) -> wire.Reply:
-        space = self._services.space
-        return wire.Space(space.total(), space.room().available, self._services.metadata.state.volume.inodes)
-
-    def _list(self, request: wire.ReadDirectory) -> wire.EntryRows:
-        limit = max(1, min(request.limit, DIRECTORY_PAGE_ENTRIES_MAX))
-        state = self._services.metadata.state
-        return wire.EntryRows(*queries.list_rows(state, request.number, request.cookie, limit))
-
-    def _xattr(self, value: bytes | None) -> wire.Reply:
-        return failed(NamespaceRefusal(errno.ENODATA)) if value is None else wire.Value(value)
 
     def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:
         """Let a task answer this frame."""
@@ -439,12 +448,3 @@ class MountConnection:
             self._channel.flush()
         except OSError:
             self.disconnect()
-
-
-def _changed(outcome: Outcome) -> wire.Reply:
-    return failed(NamespaceRefusal(outcome.number)) if isinstance(outcome, Refused) else wire.Changed(outcome)
-
-
-def _changes(files: Collection[FileData]) -> bool:
-    """Whether there is more than when files were read last: for that nobody waits until another region has it."""
-    return any(data.ranges or data.inline or data.mtime is not None for data in files)

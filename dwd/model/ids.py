@@ -11,11 +11,13 @@ InodeNumber = NewType("InodeNumber", int)  # bucket in the high bits: see inode_
 SessionId = NewType("SessionId", bytes)  # 16 random bytes, chosen by a mount
 RequestNumber = NewType("RequestNumber", int)  # rises by one within a session
 LogIndex = NewType("LogIndex", int)  # 1-based; 0 is "before the first entry"
+LeaseId = NewType("LeaseId", int)  # the log index at which it was taken
 Term = NewType("Term", int)  # 0 is "before the first election"
 Epoch = NewType("Epoch", int)  # counts the starts of a volume's daemon
 
 ROOT: Final = InodeNumber(1)
 EVERY_INODE: Final = InodeNumber((1 << 63) - 1)  # no inode has a number so high
+NO_LEASE: Final = LeaseId(0)
 NO_BRICK: Final = BrickId(0)  # in a segment's list: this shard was never placed
 
 BRICKS_PER_NODE_MAX: Final = 999  # refuse; ever, for an id is never used again

@@ -18,6 +18,7 @@ from dwd.namespace import (
     commands,
     epochs,
     files,
+    leases,
     merging,
     nodes,
     outbox,
@@ -35,6 +36,7 @@ from dwd.namespace import (
     tree,
 )
 from dwd.namespace.commands import Command, OfAgreement, OfRegions, Operation
+from dwd.namespace.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.state import State
 from dwd.namespace.whiteouts import LeaveWhiteout
@@ -62,7 +64,10 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
     kept = sessions.recall(state, command)
     if kept is not None:
         return kept
-    outcome = _perform(state, command)
+    hindrance = leases.hindrance(state, command)
+    if hindrance is leases.LEASED:
+        return leases.LEASED
+    outcome = hindrance or _perform(state, command)
     sessions.remember(state, command, outcome)
     return outcome
 
@@ -148,6 +153,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return sessions.take_numbers(state, operation)
         case LeaveWhiteout():
             return tree.leave_whiteout(state, operation)
+        case TakeLease() | ReturnLeases() | RecallLeases() | RevokeLeases():
+            return leases.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
 

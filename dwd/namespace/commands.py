@@ -16,6 +16,7 @@ from dwd.model.protection import Protection
 from dwd.model.region import RegionId, Seen
 from dwd.model.segment import Segment
 from dwd.model.topology import Standing
+from dwd.namespace.lease_commands import OfLeases
 from dwd.namespace.records import ConversionState
 from dwd.namespace.region_commands import (
     Acked,
@@ -321,10 +322,7 @@ class AdvanceRotation(msgspec.Struct, frozen=True, array_like=True, tag=30):
 
 
 class TakeNumbers(msgspec.Struct, frozen=True, array_like=True, tag=42):
-    """A session is lent inode numbers for what it makes, in rising order; the outcome's value is the first of them.
-
-    What it had left of those that it was lent before is void.
-    """
+    """A session is lent inode numbers to use in rising order, in place of those that it had left. Value: the first."""
 
     number: InodeNumber  # the first
     count: int
@@ -430,6 +428,7 @@ Operation: TypeAlias = (
     | AdvanceRotation
     | TakeNumbers
     | LeaveWhiteout
+    | OfLeases
     | OfRegions
 )
 

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 import xxhash
 
-from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
+from dwd.model.ids import BrickId, Epoch, InodeNumber, LeaseId, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.region import RealmId, RegionId, Stamp
 
 VOLUME: Final = b"V"
@@ -224,6 +224,11 @@ def session(number: SessionId) -> bytes:
 def outcome(number: SessionId, request: RequestNumber) -> bytes:
     """Table Q: what a session's recent requests came to, for retries."""
     return b"Q" + number + request.to_bytes(8, "big")
+
+
+def lease(number: LeaseId) -> bytes:
+    """Table s: leases of sessions."""
+    return _number(b"s", number)
 
 
 def number_of(key: bytes) -> int:

@@ -54,12 +54,10 @@ def list_directory(state: State, number: InodeNumber, cookie: int, limit: int) -
 
 def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tuple[list[ListedRow], bool]:
     """The same, with rows."""
-    position = cookie - keys.COOKIE_FIRST
-    resume, skip = (0, 0) if position < 0 else (position >> keys.COOKIE_ORDINAL_BITS, (position & _ORDINAL_MAX) + 1)
-    start, end = keys.entries_from(number, resume), keys.rows_of(b"D", number)[1]
+    resume, skip = _place(cookie)
     listed: list[ListedRow] = []
     hashed, ordinal, size = resume, -1, 0
-    for key, raw in state.store.range(start, end, limit + skip + 1):
+    for key, raw in _entry_rows(state, number, resume, limit + skip + 1):
         here = keys.entry_hash(key)
         ordinal = ordinal + 1 if here == hashed else 0
         hashed = here
@@ -72,6 +70,22 @@ def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tup
         place = keys.first_cookie(here) + min(ordinal, _ORDINAL_MAX)
         listed.append(ListedRow(keys.entry_name(key), place, msgspec.Raw(inode)))
     return listed, True
+
+
+def numbers_listed(state: State, number: InodeNumber, cookie: int, limit: int) -> list[InodeNumber]:
+    """The inodes that such a page shows, and perhaps a few more."""
+    resume, skip = _place(cookie)
+    return [records.ENTRY.decode(raw).number for _, raw in _entry_rows(state, number, resume, limit + skip)]
+
+
+def _place(cookie: int) -> tuple[int, int]:
+    """The hash at which a listing goes on, and how many names with that hash it has had."""
+    position = cookie - keys.COOKIE_FIRST
+    return (0, 0) if position < 0 else (position >> keys.COOKIE_ORDINAL_BITS, (position & _ORDINAL_MAX) + 1)
+
+
+def _entry_rows(state: State, number: InodeNumber, hashed: int, limit: int) -> Iterator[tuple[bytes, bytes]]:
+    return state.store.range(keys.entries_from(number, hashed), keys.rows_of(b"D", number)[1], limit)
 
 
 def list_xattrs(state: State, number: InodeNumber) -> list[bytes]:

@@ -10,7 +10,18 @@ import msgspec
 
 from dwd.model.authority import RotationStage
 from dwd.model.cluster import Labels, NodeStanding, ReadLevel
-from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, VolumeId
+from dwd.model.ids import (
+    BrickId,
+    Epoch,
+    InodeNumber,
+    LeaseId,
+    LogIndex,
+    NodeId,
+    RequestNumber,
+    SegmentId,
+    SessionId,
+    VolumeId,
+)
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.region import (
@@ -103,6 +114,27 @@ class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
     daemon: bool = False  # it is the node's own
     next_number: InodeNumber = InodeNumber(0)  # of the inode numbers that it was lent, the first that is not used
     numbers_end: InodeNumber = InodeNumber(0)  # behind the last of them
+
+
+class LeaseStanding(IntEnum):
+    """How far a lease is on its way out."""
+
+    HELD = 1
+    RECALLED = 2  # somebody waits for it
+    REVOKED = 3  # nobody waits any more; what its holder did under it is refused, until it returns it
+
+
+class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table s: a session's right to cache inodes, or to change them by itself."""
+
+    changed: LogIndex
+    id: LeaseId
+    session: SessionId
+    writes: bool
+    standing: LeaseStanding
+    numbers: tuple[InodeNumber, ...]
+    first: InodeNumber = InodeNumber(0)  # of the numbers that were lent with it
+    end: InodeNumber = InodeNumber(0)  # behind the last of them; 0: none were
 
 
 class EpochRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -327,6 +359,7 @@ SEGMENT = Format(Segment)
 CONTENTS = Format(ContentsRecord)
 ORPHAN = Format(OrphanRecord)
 SESSION = Format(SessionRecord)
+LEASE = Format(LeaseRecord)
 EPOCH = Format(EpochRecord)
 NEWEST_EPOCH = Format(NewestEpochRecord)
 NODE = Format(NodeRecord)

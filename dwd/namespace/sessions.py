@@ -11,11 +11,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from dwd.model.checks import invariant
+from dwd.model.cluster import NodeStanding
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId
 from dwd.model.limits import SESSION_OUTCOMES_MAX
 from dwd.model.region import RealmId
-from dwd.namespace import keys, records
+from dwd.namespace import keys, leases, records
 from dwd.namespace.commands import CloseSession, Command, OpenSession, TakeNumbers
 from dwd.namespace.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.namespace.records import SessionRecord
@@ -24,6 +25,7 @@ from dwd.namespace.state import State
 _LAST: Final = RequestNumber((1 << 63) - 1)  # no request has a number so high
 _STEP_MAX: Final = 64  # a watermark that rises by no more names the rows that go; finding them costs a range
 
+DAEMON_LABEL: Final = "daemon 2"  # of a daemon's own session; one of before there were leases said "daemon"
 FORGET_LEAST = 32  # outcomes dropped at once
 
 
@@ -31,6 +33,14 @@ def find_session(state: State, session: SessionId) -> SessionRecord | None:
     """The record of a session, or None."""
     raw = state.store.get(keys.session(session))
     return None if raw is None else records.SESSION.decode(raw)
+
+
+def all_know_leases(state: State) -> bool:
+    """Whether no node would stop at a command of leases: one that has never been started may be of any version."""
+    labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon}
+    nodes = [one.id for one in state.nodes() if one.standing is not NodeStanding.REMOVED]
+    known = {node for node, label in labels if label == DAEMON_LABEL}
+    return len(nodes) <= 1 or (known >= set(nodes) and len(known) == len(labels))
 
 
 def open_session(state: State, op: OpenSession) -> Done:
@@ -48,7 +58,8 @@ def open_session(state: State, op: OpenSession) -> Done:
 
 
 def close_session(state: State, op: CloseSession) -> Done:
-    """End a session and forget its outcomes."""
+    """End a session and its leases, and forget its outcomes."""
+    leases.end_those_of(state, op.session)
     rows = _kept(state, op.session, RequestNumber(0), _LAST)
     for key in (*rows, keys.session(op.session)):
         state.delete(key)
@@ -71,6 +82,8 @@ def take_numbers(state: State, op: TakeNumbers) -> Done:
 
 def use_number(state: State, number: InodeNumber) -> None:
     """The session makes something under a number that it was lent; one that it was not, or has used, is refused."""
+    if leases.lends(state, number):
+        return
     record = find_session(state, state.session)
     if record is None or not record.next_number <= number < record.numbers_end:
         raise NamespaceRefusal(errno.ESTALE)

@@ -16,6 +16,7 @@ from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import NO_REGION, RealmId
 from dwd.model.segment import Extent, Placed, Segment
 from dwd.namespace import keys, records
+from dwd.namespace.lease_table import LeaseTable
 from dwd.namespace.records import (
     AuthorityRecord,
     BrickRecord,
@@ -57,9 +58,8 @@ class State:
         self._converting: set[InodeNumber] | None = None  # derived from table J
         self._bare: dict[InodeNumber, int] = {}  # derived: in front of which offset no extent of an orphan is left
         self.known_realms: dict[RealmId, RealmRecord] | None = None  # derived from table H: see region_rows.py
-        self.undo: Undo | None = (
-            None  # what the command in hand changes, while it may have to be taken back: merging.py
-        )
+        self.known_leases: LeaseTable | None = None  # derived from table s: see leases.py
+        self.undo: Undo | None = None  # what the command in hand changes, while it may be taken back: merging.py
         self.volume = self._read_volume()
 
     def _read_volume(self) -> VolumeRecord:
@@ -71,7 +71,7 @@ class State:
         self.newest_requests.clear()
         self._converting = None
         self._bare.clear()
-        self.known_realms = None
+        self.known_realms = self.known_leases = None
         self.volume = self._read_volume()
 
     @property

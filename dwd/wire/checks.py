@@ -15,6 +15,8 @@ from dwd.model.limits import (
     INLINE_BYTES_MAX,
     INODE_NUMBERS_LENT_MAX,
     LABEL_CHARACTERS_MAX,
+    LEASE_IDS_MAX,
+    LEASE_INODES_MAX,
     READ_BYTES_MAX,
     REQUEST_FIELD_BYTES_MAX,
     SEGMENT_BYTES_MAX,
@@ -33,6 +35,7 @@ from dwd.namespace.commands import (
     TakeNumbers,
     Unlink,
 )
+from dwd.namespace.lease_commands import ReturnLeases, TakeLease
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.wire.messages import (
     GetInode,
@@ -157,7 +160,7 @@ def _check_numbered(request: Mutate | Store) -> None:
         _within("stamp", request.stamp, _TIME_LEAST, _TIME_MAX)
 
 
-def check_operation(operation: Mutation) -> None:
+def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case a change
     """Whether every number, and every length, of a change is one that can be. Raises BadRequest."""
     match operation:
         case MakeNode():
@@ -184,6 +187,18 @@ def check_operation(operation: Mutation) -> None:
         case TakeNumbers(number=number, count=count):
             _within("inode", number, 0, _NUMBER_MAX)
             _within("inode numbers:", count, 1, INODE_NUMBERS_LENT_MAX)
+        case TakeLease() | ReturnLeases():
+            _check_leases(operation)
+
+
+def _check_leases(operation: TakeLease | ReturnLeases) -> None:
+    if isinstance(operation, ReturnLeases):
+        _within("leases:", len(operation.ids), 0, LEASE_IDS_MAX)
+        return
+    _within("inodes:", len(operation.numbers), 1, LEASE_INODES_MAX)
+    _within("inode numbers:", operation.count, 0, INODE_NUMBERS_LENT_MAX)
+    for number in (operation.first, *operation.numbers):
+        _within("inode", number, 0, _NUMBER_MAX)
 
 
 def _check_place(number: int, name: bytes) -> None:

@@ -11,8 +11,9 @@ import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
-from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
+from dwd.model.ids import Epoch, InodeNumber, LeaseId, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
+from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.model.trace import CONTEXT_BYTES, Span
 from dwd.namespace.commands import (
     FileData,
@@ -26,6 +27,7 @@ from dwd.namespace.commands import (
     TakeNumbers,
     Unlink,
 )
+from dwd.namespace.lease_commands import ReturnLeases, TakeLease
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import Listed, ListedRow
 from dwd.namespace.whiteouts import LeaveWhiteout
@@ -43,6 +45,8 @@ Mutation: TypeAlias = (
     | RemoveXattr
     | TakeNumbers
     | LeaveWhiteout
+    | TakeLease
+    | ReturnLeases
 )
 
 
@@ -80,6 +84,11 @@ class ReadDirectory(msgspec.Struct, frozen=True, array_like=True, tag=4):
     cookie: int
     limit: int
 
+    @property
+    def entries_max(self) -> int:
+        """How many it is given at most."""
+        return max(1, min(self.limit, DIRECTORY_PAGE_ENTRIES_MAX))
+
 
 class GetXattr(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """An extended attribute -> Value; Failed with ENODATA when it is not set."""
@@ -107,7 +116,7 @@ class VolumeSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class Mutate(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9):
-    """A change of the namespace -> Done, or Failed.
+    """A change of the namespace -> Done, or Failed; a TakeLease -> Leased.
 
     The inode number of a MakeNode is one that the session was lent, or 0: the daemon's choice, as that of TakeNumbers
     and LeaveWhiteout.
@@ -198,6 +207,10 @@ class Spans(msgspec.Struct, frozen=True, array_like=True, tag=17):
     dropped: int
 
 
+class Renew(msgspec.Struct, frozen=True, array_like=True, tag=18):
+    """Which of the session's leases stand -> Standing. Those hold for LEASE_TERM_S from when this was asked."""
+
+
 class TracingWanted(msgspec.Struct, frozen=True, array_like=True):
     """What a mount is to trace: a share of its operations, and afterwards whatever was slow or failed."""
 
@@ -222,6 +235,7 @@ Request: TypeAlias = (
     | Recalled
     | Measured
     | Spans
+    | Renew
 )
 
 
@@ -246,6 +260,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     lends: bool = False  # it knows TakeNumbers and stamps, and answers each request behind all that came before it
     seed: int | None = None  # of name hashes, which order a directory
     leaves_whiteouts: bool = False  # it knows LeaveWhiteout
+    leases: bool = False  # it knows TakeLease, ReturnLeases and Renew
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
@@ -317,7 +332,25 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag=42):
     message: str
 
 
-Reply: TypeAlias = Welcome | Found | Entries | Value | Names | Bytes | Space | Changed | Stored | Acknowledged | Failed
+class Leased(msgspec.Struct, frozen=True, array_like=True, tag=43):
+    """What was granted of a TakeLease (id 0: nothing), most of its inodes as they are now, and the numbers lent."""
+
+    id: LeaseId
+    numbers: tuple[InodeNumber, ...]
+    inodes: tuple[Inode, ...]
+    first: InodeNumber = InodeNumber(0)
+    end: InodeNumber = InodeNumber(0)
+
+
+class Standing(msgspec.Struct, frozen=True, array_like=True, tag=44):
+    """The session's leases: those that stand, and those that it is to return."""
+
+    held: tuple[LeaseId, ...]
+    recalled: tuple[LeaseId, ...]
+
+
+_OfQueries: TypeAlias = Found | Entries | Value | Names | Bytes | Space | Standing
+Reply: TypeAlias = Welcome | _OfQueries | Changed | Stored | Leased | Acknowledged | Failed
 
 
 class Recall(msgspec.Struct, frozen=True, array_like=True, tag=64):
@@ -334,7 +367,13 @@ class Granted(msgspec.Struct, frozen=True, array_like=True, tag=66):
     """All other mounts have gone: as after a Welcome that says `exclusive`, until a Recall."""
 
 
-Push: TypeAlias = Recall | Orphaned | Granted
+class LeasesRecalled(msgspec.Struct, frozen=True, array_like=True, tag=67):
+    """Somebody waits for these: send what was done under them, then ReturnLeases. It is said until they are gone."""
+
+    ids: tuple[LeaseId, ...]
+
+
+Push: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled
 
 _encoder = msgspec.msgpack.Encoder()
 _request_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)

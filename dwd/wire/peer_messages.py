@@ -69,13 +69,14 @@ class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     purpose: Purpose
 
 
-class Forwarded(msgspec.Struct, frozen=True, array_like=True):
+class Forwarded(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """An operation that a follower was asked for; the leader chooses its time."""
 
     session: SessionId
     request: RequestNumber
     answered: RequestNumber
     operation: Operation
+    stamp: int = 0  # as of a command; only where all nodes know leases
 
 
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag=2):

@@ -102,11 +102,6 @@ class BlockCache:
         if not blocks:
             del self._files[number]
 
-    def clear(self) -> None:
-        """Forget all."""
-        self._files.clear()
-        self._held = 0
-
 
 def _cost(block: bytes) -> int:
     return KEEPING_BYTES + len(block)

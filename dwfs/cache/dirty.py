@@ -5,6 +5,7 @@ flight, then what waits; a flight's bytes stay readable until it has landed. Two
 never overlap, so the order in which they land does not matter. plan() packs ranges of many files,
 in the order in which they became dirty, into flights of at most one segment; bytes of one flight have one protection.
 All files of a flight are of one realm, for it goes to one region: the home of that realm.
+And of one lease, or none: what must be sent before a lease is returned never waits for the lease of another mount.
 
 Bound: BYTES_MAX, what waits and what flies together; a writer who would exceed it waits (engine.flusher).
 """
@@ -14,7 +15,7 @@ from typing import Final
 
 import attrs
 
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId
 from dwd.model.inode import Inode
 from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.protection import Protection
@@ -66,6 +67,7 @@ class DirtyFile:
     is_gone: bool = False  # it was removed, and nobody has it open
     protection: Protection | None = None  # as the daemon last told it: a segment holds bytes of one protection
     realm: RealmId = ROOT_REALM  # likewise
+    lease: LeaseId = NO_LEASE  # under which all of it was written
 
     @property
     def end(self) -> int:
@@ -146,10 +148,13 @@ class Dirty:
         mtime: int,
         protection: Protection | None = None,
         realm: RealmId = ROOT_REALM,
+        lease: LeaseId = NO_LEASE,
     ) -> None:
         """Bytes were written; `now` is trio's clock, whose zero is anywhere; the rest is the file's."""
         file = self._file(number)
         before, weight = file.waiting.bytes, file.waiting_weight
+        if lease and not (before or file.flights):
+            file.lease = lease
         file.waiting.write(offset, data)
         self.waiting_bytes += file.waiting.bytes - before
         self.weight += file.waiting_weight - weight
@@ -223,6 +228,10 @@ class Dirty:
         """Pack one flight of this file."""
         return self._pack([file])
 
+    def plan_files(self, files: Sequence[DirtyFile]) -> list[Flight]:
+        """Pack all of these files that can go now."""
+        return list(iter(lambda: self._pack(files), None))
+
     def _pack(self, files: Iterable[DirtyFile]) -> Flight | None:
         cargo: list[Cargo] = []
         lead: DirtyFile | None = None  # the first with bytes: the others with bytes must be stored as it is
@@ -232,7 +241,7 @@ class Dirty:
                 break
             if lead is not None and len(file.waiting) and file.protection != lead.protection:
                 continue
-            if cargo and file.realm != cargo[0].file.realm:
+            if cargo and (file.realm != cargo[0].file.realm or file.lease != cargo[0].file.lease):
                 continue
             load = self._load(file, room, places)
             if load is not None:

@@ -1,22 +1,22 @@
 """What a change will come to at the daemon: the namespace's own apply(), on what this mount knows. Pure.
 
-Alone on the volume, a mount knows better than the daemon what the namespace is: it made the last changes. What apply()
-asks for and this mount does not know ends the attempt (Unknown); nothing is kept then, nor when apply() refuses: both
-are the daemon's to answer.
+Alone on the volume, or under a write lease, a mount knows better than the daemon what the namespace is: it made the
+last changes. What apply() asks for and this mount does not know ends the attempt (Unknown); nothing is kept then, nor
+when apply() refuses: both are the daemon's to answer.
 
 Not known here are policies and conversions: a move into a directory of another protection is the daemon's to answer. An
 inode may have another protection there than here; nobody is shown that, and bytes are stored as the daemon has it.
 """
 # ruff: noqa: ARG002  the signatures are those of State and Store
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.namespace import keys
+from dwd.namespace import keys, leases
 from dwd.namespace.apply import apply
-from dwd.namespace.commands import Command
+from dwd.namespace.commands import Command, Operation, Rename
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import EntryRecord, PolicyRecord
 from dwd.namespace.state import State
@@ -87,6 +87,22 @@ class Foresight(State):
         self._keep(change)
         return outcome
 
+    def touched(self, operation: Operation) -> list[InodeNumber] | None:
+        """What a change needs write leases on; None: that is not known, or no lease is enough.
+
+        A directory is not moved into another by one: whether that closes a cycle depends on all that are above.
+        """
+        self._new_inodes, self._new_names = {}, {}
+        try:
+            numbers = leases.touched(self, operation)
+            if isinstance(operation, Rename) and operation.parent != operation.new_parent:
+                moved = set(numbers) - {operation.parent, operation.new_parent}
+                if any(self.find_inode(number).is_directory for number in moved):
+                    return None
+        except Unknown:
+            return None
+        return numbers
+
     def is_free(self, parent: InodeNumber, name: bytes) -> bool:
         """Whether it is known that nothing has this name."""
         number = self._names.get(parent, name)
@@ -108,6 +124,10 @@ class Foresight(State):
     def forget_xattr(self, number: InodeNumber, name: bytes) -> None:
         """The daemon has changed it."""
         self._xattrs.pop((number, name), None)
+
+    def forget_xattrs(self, numbers: Container[InodeNumber]) -> None:
+        """Others may have changed all that these have."""
+        self._xattrs = {key: value for key, value in self._xattrs.items() if key[0] not in numbers}
 
     def learn_xattr(self, number: InodeNumber, name: bytes, value: bytes | None) -> None:
         """What it is; None: there is none."""

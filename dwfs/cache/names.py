@@ -90,6 +90,13 @@ class NameCache:
         self._shed()
         return _READ_FOR_EACH * directory.misses if directory.misses in _MISSES else 0
 
+    def forget(self, parent: InodeNumber, change: int) -> None:
+        """Forget the names of one directory; what was asked before this change is not learnt any more."""
+        directory = self._directories.get(parent)
+        if directory is not None:
+            self._count -= len(directory.names)
+            self._directories[parent] = _Directory(change, change)
+
     def clear(self, change: int) -> None:
         """Forget all; what was asked before this change is not learnt any more."""
         self._directories.clear()

@@ -1,4 +1,4 @@
-"""Changes of the namespace that are answered before the daemon has them, while the volume is ours alone.
+"""Changes of the namespace that are answered before the daemon has them: alone on the volume, or under write leases.
 
 What apply() makes of a change on what this mount knows (dwfs.cache.foresight) is the answer; the change itself goes to
 the daemon in its order, with the time that was shown and an inode number that the daemon has lent, and nobody waits for
@@ -122,7 +122,7 @@ class Ahead:
             self.tell_failure(*_concerned(operation))
         if isinstance(operation, LeaveWhiteout) or not self._may_go():
             return None  # no number is lent for a whiteout
-        is_new = isinstance(operation, MakeNode)
+        is_new = isinstance(operation, MakeNode) and self._coherence.exclusive
         is_full = len(self._unanswered) >= UNANSWERED_MAX
         if is_full or (is_new and self._next_number == self._numbers_end):
             if is_full:
@@ -132,11 +132,11 @@ class Ahead:
                 await self._take_numbers()
             if not self._may_go():
                 return None
-        return self._foresee(operation)
+        return self._foresee_alone(operation) if self._coherence.exclusive else self._foresee_leased(operation)
 
     def listing(self, number: InodeNumber, cookie: int) -> DirectoryPage | None:
         """What follows a cookie in a directory, as the daemon will have it; None: ask it."""
-        if self._seed is None or not self._coherence.exclusive:
+        if self._seed is None or not (self._coherence.exclusive or self._coherence.leases.trusts_all(number)):
             return None
         return self._foresight.listing(number, cookie, self._seed)
 
@@ -157,7 +157,7 @@ class Ahead:
                 raise NamespaceRefusal(failure, f"an earlier change of inode {number} was declined")
 
     def _may_go(self) -> bool:
-        if not (self._coherence.exclusive and self.lends and self._client.is_connected):
+        if not ((self._coherence.exclusive or self._coherence.leases) and self.lends and self._client.is_connected):
             return False
         if self._is_sync or self._flusher.is_tight():
             return False
@@ -165,15 +165,33 @@ class Ahead:
         first = next(iter(self._unanswered.values()), None)
         return now >= self._wary_until and (first is None or now - first.since < LATE_S)
 
+    def _foresee_alone(self, operation: NamespaceOperation) -> Done | None:
+        if not isinstance(operation, MakeNode):
+            return self._foresee(operation)
+        if self._next_number == self._numbers_end:
+            return None
+        done = self._foresee(replace(operation, number=InodeNumber(self._next_number)))
+        self._next_number += done is not None
+        return done
+
+    def _foresee_leased(self, operation: NamespaceOperation) -> Done | None:
+        leases = self._coherence.leases
+        if not isinstance(operation, MakeNode):
+            touched = self._foresight.touched(operation)
+            return self._foresee(operation) if touched and all(map(leases.to_write, touched)) else None
+        lease = leases.to_write(operation.parent)
+        if lease is None or lease.next_number == lease.numbers_end:
+            return None
+        done = self._foresee(replace(operation, number=lease.next_number))
+        if done is not None:
+            leases.made(lease)
+        return done
+
     def _foresee(self, operation: NamespaceOperation) -> Done | None:
         time = stamp()
-        if isinstance(operation, MakeNode):
-            operation = replace(operation, number=InodeNumber(self._next_number))
         done = self._foresight.foresee(Command(time, operation))
         if done is None:
             return None
-        if isinstance(operation, MakeNode):
-            self._next_number += 1
         change = self._inodes.cache.changes
         self._unanswered[change] = _Foreseen(operation, done, trio.current_time())
         self._client.tell(operation, time, partial(self._heard, change))

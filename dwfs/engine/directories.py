@@ -165,7 +165,7 @@ class Directories:
     def _learn_names(self, number: InodeNumber, entries: Entries, asked: Asked) -> None:
         """So that names which are not there need not be asked for; a directory that is too large would shed others."""
         directory = self._inodes.cache.get(number)
-        if self._coherence.exclusive and directory is not None and directory.size <= _LEARNT_MAX:
+        if directory is not None and directory.size <= _LEARNT_MAX and self._coherence.may_keep(number, asked.changes):
             self._names.learn(number, ((entry.name, entry.inode.number) for entry in entries.entries), asked.changes)
 
     async def _dots(self, number: InodeNumber) -> list[tuple[bytes, Inode, int]]:

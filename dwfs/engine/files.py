@@ -1,7 +1,8 @@
 """Open files: reading, writing, and when bytes must be on their way.
 
 A read is what the daemon has, under what is in flight, under what is dirty. A write only fills memory,
-unless the file or the mount is synchronous. Closing sends nothing while the volume is ours alone.
+unless the file or the mount is synchronous. Closing sends nothing while the volume is ours alone, or the file by
+a lease.
 """
 
 import errno
@@ -13,7 +14,7 @@ from typing import Final
 import trio
 
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import NO_LEASE, InodeNumber
 from dwd.model.inode import Inode, without_privileges
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.namespace.commands import RemoveXattr, SetAttributes
@@ -35,7 +36,7 @@ from dwfs.kernel import drop_attributes
 from dwfs.metering import BLOCKS
 
 _PRIVILEGES: Final = stat.S_ISUID | stat.S_ISGID
-_CAPABILITIES: Final = b"security.capability"
+CAPABILITIES: Final = b"security.capability"
 
 
 class Files:
@@ -90,7 +91,10 @@ class Files:
         """Count a file that is open from now on."""
         self._references.opened(number)
         spell = self._coherence.spell
-        return self._handles.open_file(number, flags, durable=self._options.sync, opener=opener, spell=spell)
+        fh = self._handles.open_file(number, flags, durable=self._options.sync, opener=opener, spell=spell)
+        if not spell:
+            self._handles.file(fh).keeps_pages = self._coherence.leases.open(number)
+        return fh
 
     def keeps_cache(self, fh: int) -> bool:
         """Whether the kernel may go on with the pages that it has of a file that was just opened."""
@@ -136,6 +140,7 @@ class Files:
             mtime=stamp(),
             protection=inode.protection,
             realm=inode.realm,
+            lease=NO_LEASE if spell else self._coherence.leases.write(handle.number),
         )
         self._flusher.written()
         handle.atime_due = True
@@ -149,7 +154,7 @@ class Files:
     async def flush(self, fh: int) -> None:
         """A descriptor is closed: others must see its bytes; ours alone, they may wait."""
         handle = self._handles.file(fh)
-        if not self._coherence.exclusive:
+        if not (self._coherence.exclusive or self._is_leased(handle.number)):
             await self._flusher.flush_file(handle.number, durable=False)
         self._hint_error(handle)
 
@@ -191,6 +196,12 @@ class Files:
         self._dirty.settle_times(number, atime=atime, mtime=mtime)
         await self._flusher.wait_for_flights(number)
 
+    def _is_leased(self, number: InodeNumber) -> bool:
+        """Whether all that is dirty of a file is sent before anybody else may look at it."""
+        file = self._dirty.get(number)
+        lease = None if file is None else self._coherence.leases.to_write(number)
+        return file is not None and lease is not None and file.lease == lease.id
+
     async def _truncate_at_open(
         self, number: InodeNumber, *, privileged: bool, is_member: Callable[[int], bool]
     ) -> None:
@@ -199,10 +210,8 @@ class Files:
         if inode.size or inode.mode & _PRIVILEGES:
             await self.prepare_times(number, atime=False, mtime=True)
             mode = await self.mode_to_set(number, None, is_member)
-            asked = self._inodes.asking()
             with self._flusher.emptying(number):
-                done = await self._client.mutate(SetAttributes(number, mode=mode, size=0, privileged=privileged))
-                self._inodes.learn_changed(done.inodes, asked)
+                await self._inodes.change(SetAttributes(number, mode=mode, size=0, privileged=privileged))
             return
         self._dirty.touch(number, mtime=stamp(), realm=inode.realm)
         self._flusher.written()
@@ -228,10 +237,8 @@ class Files:
         """Bytes that the daemon has, of a file with nothing dirty; around a small read, what will be asked for next."""
         index = offset // BLOCK_BYTES
         start = index * BLOCK_BYTES
-        if not self._coherence.exclusive:
-            self._blocks.clear()
         within = length <= SMALL_BYTES_MAX and offset + length <= start + BLOCK_BYTES
-        if not (within and self._coherence.exclusive):
+        if not (within and self._coherence.trusts(inode.number)):
             return await self._client.read(inode.number, offset, length)
         block = self._blocks.get(inode.number, index, inode.changed)
         if block is not None:
@@ -252,16 +259,14 @@ class Files:
     async def _drop_privileges(self, inode: Inode) -> None:
         """Who writes to a program may not have been meant to run with its rights."""
         mode = without_privileges(inode.mode)
-        asked = self._inodes.asking()
-        done = await self._client.mutate(SetAttributes(inode.number, mode=stat.S_IMODE(mode)))
-        self._inodes.learn_changed(done.inodes, asked)
+        await self._inodes.change(SetAttributes(inode.number, mode=stat.S_IMODE(mode)))
         await drop_attributes(inode.number)
 
     async def _drop_capabilities(self, number: InodeNumber) -> None:
         """The kernel looks for them at its first write, and another mount may have given the file some since."""
         try:
-            await self._client.call(GetXattr(number, _CAPABILITIES))  # which needs no command in the log
-            await self._client.mutate(RemoveXattr(number, _CAPABILITIES))
+            await self._client.call(GetXattr(number, CAPABILITIES))  # which needs no command in the log
+            await self._inodes.change(RemoveXattr(number, CAPABILITIES))
         except NamespaceRefusal as refusal:
             if refusal.number != errno.ENODATA:
                 raise

@@ -27,11 +27,12 @@ import attrs
 import trio
 
 from dwd.model.checks import invariant
-from dwd.model.errors import BrickFault, DwError, NoSpace, Overloaded
-from dwd.model.ids import InodeNumber
+from dwd.model.errors import BrickFault, DwError, NamespaceRefusal, NoSpace, Overloaded
+from dwd.model.ids import InodeNumber, LeaseId
 from dwd.model.inode import Inode
 from dwd.model.limits import FLIGHTS_MAX, INLINE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import MIB
+from dwd.namespace.leases import FENCED
 from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
 from dwfs.answers import DaemonFault, expect
 from dwfs.cache.blocks import BLOCK_BYTES, BlockCache
@@ -189,6 +190,25 @@ class Flusher:
         finally:
             self._draining -= 1
 
+    async def send_leased(self, lease: LeaseId) -> None:
+        """Return when all that was written under a lease before now is stored, or given up.
+
+        It takes no slot: those who have them may wait for a mount that waits for this.
+        """
+        files = [file for file in self._dirty if file.lease == lease]
+        for file in files:
+            file.held += 1
+        try:
+            await self._landed([flight for file in files for flight in file.flights])
+            for flight in self._dirty.plan_files(files):
+                await self._store(flight, durable=False)
+            for file in files:  # an fsync may have been at one meanwhile, and a late time may have to go again
+                if not file.idle:
+                    await self._send_file(file, durable=False)
+        finally:
+            for file in files:
+                self._dirty.let_go(file)
+
     async def _send_now(self, file: DirtyFile) -> None:
         file.held += 1
         try:
@@ -297,7 +317,7 @@ class Flusher:
             except DwError as error:
                 if tries <= _TRIES_MAX:
                     log.warning("a store of %d bytes failed (try %d): %s", flight.bytes, tries, error)
-                if tries >= _TRIES_MAX and trio.current_time() - began >= self._endurance(error):
+                if _is_fence(error) or (tries >= _TRIES_MAX and trio.current_time() - began >= self._endurance(error)):
                     self._fail(flight, errno.EIO)
                     return
                 await trio.sleep(_TRY_PAUSE_S)
@@ -401,3 +421,8 @@ class Flusher:
         self.available = expect(await self._client.call(VolumeSpace()), Space).available
         if self._dirty.unstored_bytes + length > self.available:
             raise NoSpace("the volume is full")
+
+
+def _is_fence(error: DwError) -> bool:
+    """Whether the bytes were held back under a lease that is lost: others may have written since."""
+    return isinstance(error, NamespaceRefusal) and error.number == FENCED.number

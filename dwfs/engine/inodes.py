@@ -13,17 +13,18 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.namespace.outcomes import Done
 from dwd.wire.messages import Found, GetInode
 from dwfs.answers import expect
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty, DirtyFile
 from dwfs.cache.inodes import AHEAD, Asked, InodeCache
-from dwfs.client import Client
+from dwfs.client import Client, NamespaceOperation
 from dwfs.metering import INODES
 
 
 class Inodes:
-    """The daemon's inodes, cached while the volume is ours alone."""
+    """The daemon's inodes, cached while the volume is ours alone, and under leases."""
 
     def __init__(self, client: Client, coherence: Coherence, dirty: Dirty) -> None:
         self._client = client
@@ -39,7 +40,7 @@ class Inodes:
             NamespaceRefusal: ESTALE, it is gone.
             Fault: the daemon cannot say.
         """
-        inode = self.cache.get(number)
+        inode = self.known(number)
         if inode is not None:
             INODES.hits += 1
             return inode
@@ -55,6 +56,21 @@ class Inodes:
             self.learn((answer,), asked)
             inode = self.cache.newest(answer)
         return inode
+
+    def known(self, number: InodeNumber) -> Inode | None:
+        """An inode as it is stored, if nobody has to be asked."""
+        return self.cache.get(number) if self._coherence.trusts(number) else None
+
+    async def change(self, operation: NamespaceOperation) -> Done:
+        """Have the daemon make a change, and learn what it has come to. Raises as Client.call()."""
+        asked, leases = self.asking(), self._coherence.leases
+        leases.changes_asked += 1
+        try:
+            done = await self._client.mutate(operation)
+        finally:
+            leases.changes_asked -= 1
+        self.learn_changed(done.inodes, asked)
+        return done
 
     async def get_stored(self, number: InodeNumber) -> Inode:
         """An inode in a revision that the daemon has given it: not one that is foreseen. Raises as get()."""
@@ -79,10 +95,12 @@ class Inodes:
 
     def learn(self, inodes: Iterable[Inode], asked: Asked) -> None:
         """The daemon has told us of inodes."""
-        if not self._coherence.exclusive:
-            return
+        coherence = self._coherence
         for inode in inodes:
-            if asked.forgotten != self.forgotten and self.cache.get(inode.number) is None:
+            if not (coherence.exclusive or coherence.leases.seen(inode)):
+                continue
+            is_late = asked.forgotten != self.forgotten or not coherence.may_keep(inode.number, asked.changes)
+            if is_late and self.cache.get(inode.number) is None:
                 continue  # what is known of an inode has been asked for since: the newer counts
             if not self.cache.is_older(inode.number, asked.changes):
                 self.cache.put(inode)

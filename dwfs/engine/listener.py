@@ -19,20 +19,21 @@ import trio
 from dwd.model.checks import invariant
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
-from dwd.wire.messages import Granted, Orphaned, Push, Recall, Recalled, Welcome
+from dwd.wire.messages import Granted, LeasesRecalled, Orphaned, Push, Recall, Recalled, Welcome
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.references import References
 from dwfs.client import Client
 from dwfs.engine.ahead import Ahead
 from dwfs.engine.feeding import Feeder
 from dwfs.engine.flusher import Flusher
+from dwfs.engine.leasing import Leasing
 from dwfs.engine.orphans import Orphans
 from dwfs.tracing import KEPT
 
 _SETTLED_S: Final = 0.1  # from a grant until it counts
 _SENDING_MAX_S: Final = 14.0  # with the lifetime of the caches, within the time that the daemon gives a recall
 
-_Parts: TypeAlias = tuple[Client, Orphans, Flusher, Feeder, Ahead]
+_Parts: TypeAlias = tuple[Client, Orphans, Flusher, Feeder, Ahead, Leasing]
 
 log = logging.getLogger(__name__)
 
@@ -46,8 +47,8 @@ class Listener:
         references: References,
         drop_pages: Callable[[InodeNumber], Awaitable[None]],
     ) -> None:
-        self._coherence = coherence
-        self._references = references
+        self.coherence = coherence
+        self.references = references
         self._drop_pages = drop_pages
         self._tasks: deque[Callable[[], Awaitable[None]]] = deque()  # the daemon waits before it brings more than two
         self._told = trio.Event()  # there is one
@@ -55,9 +56,11 @@ class Listener:
         self._connections = 0
         self._parts: _Parts | None = None
 
-    def introduce(self, client: Client, orphans: Orphans, flusher: Flusher, feeder: Feeder, ahead: Ahead) -> None:
+    def introduce(
+        self, client: Client, orphans: Orphans, flusher: Flusher, feeder: Feeder, ahead: Ahead, leasing: Leasing
+    ) -> None:
         """Meet the parts that need the client, which needs its observer first."""
-        self._parts = client, orphans, flusher, feeder, ahead
+        self._parts = client, orphans, flusher, feeder, ahead, leasing
 
     async def run(self) -> None:
         """Do what the daemon has told, in its order, until cancelled."""
@@ -70,19 +73,20 @@ class Listener:
 
     def holding(self) -> tuple[InodeNumber, ...]:
         """The orphans to name in Hello."""
-        return self._references.holding()
+        return self.references.holding()
 
     def welcomed(self, welcome: Welcome) -> None:
         """A connection is up; while there was none, others may have changed anything."""
-        _, orphans, flusher, _, ahead = self._known_parts()
+        _, orphans, flusher, _, ahead, leasing = self._known_parts()
         flusher.available = welcome.available
         ahead.welcomed(lends=welcome.lends, seed=welcome.seed)
         ahead.forget()
         self._connections += 1
         self._granted = None
-        if self._coherence.exclusive and not welcome.exclusive:
+        if self.coherence.exclusive and not welcome.exclusive:
             self._do(self._give_up_caches)
-        self._coherence.welcome(exclusive=welcome.exclusive)
+        self.coherence.welcome(exclusive=welcome.exclusive)
+        leasing.welcomed(grants=welcome.leases)
         orphans.add(welcome.orphans)
 
     def pushed(self, push: Push) -> None:
@@ -95,9 +99,11 @@ class Listener:
                 self._do(partial(self._take_grant, push))
             case Recall():
                 self._granted = None
-                self._coherence.recall()
+                self.coherence.recall()
                 self._known_parts()[4].forget()
                 self._do(partial(self._answer_recall, self._connections))
+            case LeasesRecalled(ids=ids):
+                self._known_parts()[5].recalled(ids)
             case _:
                 assert_never(push)
 
@@ -117,7 +123,8 @@ class Listener:
         await trio.sleep(_SETTLED_S)
         if granted is self._granted:
             self._known_parts()[4].forget()  # others may have changed anything until it was granted
-            self._coherence.welcome(exclusive=True)
+            self.coherence.welcome(exclusive=True)
+            self._known_parts()[5].return_all()
 
     async def _answer_recall(self, connection: int) -> None:
         await self._give_up_caches()
@@ -129,11 +136,11 @@ class Listener:
             log.warning("the daemon was not told that the recall is done: %s", error)
 
     async def _give_up_caches(self) -> None:
-        _, _, flusher, feeder, ahead = self._known_parts()
+        _, _, flusher, feeder, ahead, _ = self._known_parts()
         with trio.move_on_after(_SENDING_MAX_S):
             await flusher.send_closed()
             await ahead.settle()
         await feeder.idle()
-        await trio.sleep_until(self._coherence.expires())
-        for number in self._references.open_numbers():
+        await trio.sleep_until(self.coherence.expires())
+        for number in self.references.open_numbers():
             await self._drop_pages(number)

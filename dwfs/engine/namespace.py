@@ -32,7 +32,7 @@ from dwfs.client import Client, NamespaceOperation
 from dwfs.config import MountOptions
 from dwfs.engine.ahead import Ahead
 from dwfs.engine.directories import Directories
-from dwfs.engine.files import Files
+from dwfs.engine.files import CAPABILITIES, Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.orphans import Orphans
@@ -170,12 +170,12 @@ class Namespace:
         _check_xattr(name)
         if not (await self._inodes.get(number)).xattr_bytes:
             raise NamespaceRefusal(errno.ENODATA)
-        known = self._foresight.known_xattr(number, name) if self._coherence.exclusive else None
-        if known is not None:
+        known = self._foresight.known_xattr(number, name)
+        if known is not None and name != CAPABILITIES and self._coherence.trusts(number):  # a write takes those away
             return known
         asked = self._inodes.asking()
         value = expect(await self._client.call(GetXattr(number, name)), Value).value
-        if self._coherence.exclusive and asked == self._inodes.asking():
+        if asked == self._inodes.asking() and self._coherence.may_keep(number, asked.changes):
             self._foresight.learn_xattr(number, name, value)
         return value
 
@@ -215,43 +215,48 @@ class Namespace:
         if name == b"..":
             return await self._inodes.get((await self._inodes.get(parent)).parent or ROOT)
         _check_name(name)
-        if self._coherence.exclusive:
+        if self._coherence.trusts(parent):
             if self._foresight.is_free(parent, name):
                 return None
-            known = self._inodes.cache.get(self._names.get(parent, name) or FREE)
+            known = self._inodes.known(self._names.get(parent, name) or FREE)
             if known is not None:
                 return known
         asked = self._inodes.asking()
         inode = expect(await self._client.call(Lookup(parent, name)), Found).inode
-        if self._coherence.exclusive or (inode is not None and inode.is_regular):
+        is_kept = self._coherence.may_keep(parent, asked.changes)
+        if is_kept or (inode is not None and inode.is_regular and not self._coherence.leases.covers(parent)):
             self._names.learn(parent, ((name, FREE if inode is None else inode.number),), asked.changes)
-        if self._coherence.exclusive and inode is None:
+        if is_kept and inode is None:
             self._directories.read_names(parent, self._names.missed(parent))
         return None if inode is None else await self._inodes.current(inode, asked)
 
     def _is_free(self, parent: InodeNumber, name: bytes) -> bool:
-        return self._coherence.exclusive and self._foresight.is_free(parent, name)
+        return self._coherence.trusts(parent) and self._foresight.is_free(parent, name)
 
     async def _mutate(self, operation: NamespaceOperation) -> Done:
         done = await self._ahead.perform(operation)
         if done is None:
-            asked = self._inodes.asking()
-            done = await self._client.mutate(operation)
-            self._inodes.learn_changed(done.inodes, asked)
-            self._note_names(operation, done.inodes[0].number)
+            asked = self._inodes.cache.changes
+            done = await self._inodes.change(operation)
+            self._note_names(operation, done.inodes[0].number, asked)
+            if not self._coherence.exclusive:
+                self._coherence.leases.changed(operation)
         if done.orphans:
             self._orphans.add(done.orphans)
         if self._options.sync:
             await self._client.call(Barrier())
         return done
 
-    def _note_names(self, operation: NamespaceOperation, number: InodeNumber) -> None:
+    def _note_names(self, operation: NamespaceOperation, number: InodeNumber, asked: int) -> None:
         """The daemon has made a change; what was asked before is older."""
         self._inodes.cache.changes += 1
         change = self._inodes.cache.changes
         match operation:
             case MakeNode(parent=parent, name=name) | Link(parent=parent, name=name):
-                self._names.put(parent, name, number, change)
+                if self._coherence.may_keep(parent, asked) or not self._coherence.leases.covers(parent):
+                    self._names.put(parent, name, number, change)
+                else:  # a lease came between: another may have removed it before that
+                    self._names.drop(parent, name, change)
             case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
                 self._names.drop(parent, name, change)
             case Rename() | LeaveWhiteout():

@@ -29,6 +29,7 @@ from dwd.wire.messages import (
     Goodbye,
     Granted,
     Hello,
+    LeasesRecalled,
     Lookup,
     Mutate,
     Orphaned,
@@ -191,7 +192,7 @@ class MountClient:
             raise ConnectionError("the daemon hung up")
         for received in self._reader.received(count):
             answer = decode_answer(received.body)
-            if isinstance(answer, Recall | Orphaned | Granted):
+            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled):
                 self.pushes.append(answer)
             else:
                 payload = bytes(memoryview(received.payload)[: received.payload_length])

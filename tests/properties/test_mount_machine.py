@@ -383,13 +383,10 @@ async def _perform(program: bytes, count: int, takes_turns: bool) -> int:
     async with trio.open_nursery() as nursery:
         for _ in range(count):
             client = GrantingClient(worlds, turn) if takes_turns else SharedClient(worlds)
-            world = _introduced(client, MountOptions(timeout=30.0), nursery)
+            world = await _introduced(client, MountOptions(timeout=30.0), nursery)
             client.cache = world.inodes.cache
             worlds.append(world)
             mounts.append(Mount(world))
-            await nursery.start(world.flusher.run)
-            for part in (world.feeder, world.orphans, world.listener):
-                nursery.start_soon(part.run)
             world.welcome(exclusive=count == 1)
         machine = Machine(mounts, nursery)
         await machine.run(program)

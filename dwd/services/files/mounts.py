@@ -2,8 +2,9 @@
 
 One mount alone is exclusive: it may cache what it reads and hold back what it writes. When a second
 one says Hello, the first is recalled and from then on all are shared, until only one is left: it is
-granted what it had alone (ADR 18). A session is in the log, so that it outlives the daemon; a mount that does not come
-back within the grace is closed, and its later requests are refused.
+granted what it had alone (ADR 18). Those that are shared take leases on inodes (recalling.py). A session is in the log,
+so that it outlives the daemon; a mount that does not come back within the grace is closed, and its later requests are
+refused.
 
 In a cluster a session hangs on the node that its mount talks to, and that node gives it up; no mount is exclusive while
 there is another node, for it may have mounts of its own.
@@ -21,13 +22,14 @@ from dwd.model.ids import InodeNumber, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
 from dwd.model.region import GeoLevel, RealmMode
 from dwd.model.shown import shown_text
-from dwd.namespace import region_rows
+from dwd.namespace import leases, region_rows
 from dwd.namespace.commands import CloseSession, OpenSession
-from dwd.namespace.sessions import find_session
+from dwd.namespace.sessions import all_know_leases, find_session
 from dwd.namespace.state import State
 from dwd.services.consensus.part import ALONE, Part
 from dwd.services.files.mount_measures import MountMeasures
 from dwd.services.files.orphans import Orphanage
+from dwd.services.files.recalling import Recalling
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.timing.beats import next_beat
@@ -62,6 +64,7 @@ class Mount:
     pid: int = 0
     exclusive: bool = False
     takes_grants: bool = False
+    has_hung_up: bool = False  # on this process, and has not come back
     away_since: float = 0.0
     recalled: trio.Event = attrs.field(factory=trio.Event)
 
@@ -82,7 +85,8 @@ class Mounts:
         self.is_lag_bounded = False  # then any change may have to wait for another region
         self.measures = measures
         self._part = part
-        self.recalls = 0  # of the right to cache, since the start
+        self._recalls = 0  # of the lease on the volume, since the start
+        self.recalling = Recalling(metadata, self)
         self._is_shared = False  # for good: other nodes may have mounts
         self._volume = volume
         self._metadata = metadata
@@ -104,6 +108,7 @@ class Mounts:
                 self._mounts[session] = Mount(session, record.label, away_since=now)
         self._orphans.load(self._mounts)
         self.loaded.set()
+        self.recalling.look()
 
     def reload(self) -> None:
         """Another state took the place of the one that was: who is not in it any more has been given up."""
@@ -127,6 +132,26 @@ class Mounts:
         """Every session, connected or away."""
         return list(self._mounts.values())
 
+    @property
+    def recalls(self) -> int:
+        """Leases that this node has recalled since its start."""
+        return self._recalls + self.recalling.recalls
+
+    def tell(self, session: SessionId, message: Push) -> None:
+        """Say something to a mount, if it is connected here."""
+        mount = self._mounts.get(session)
+        if mount is not None and mount.peer is not None:
+            mount.peer.push(message)
+
+    def has_hung_up(self, session: SessionId) -> bool:
+        """Whether a mount was connected to this process, and is not."""
+        return session in self._mounts and self._mounts[session].has_hung_up
+
+    @property
+    def grants_leases(self) -> bool:
+        """Not among regions: what those ship waits for nobody. Not while a node is of a version that has none."""
+        return not self._metadata.state.volume.region and all_know_leases(self._metadata.state)
+
     async def hello(self, peer: MountPeer, hello: Hello) -> tuple[Mount, Welcome]:
         """Take a connection in.
 
@@ -148,9 +173,10 @@ class Mounts:
                 await self._recall(other)
             if mount.peer is not None and mount.peer is not peer:
                 mount.peer.disconnect()
-            mount.peer = peer
+            mount.peer, mount.has_hung_up = peer, False
             others_here = any(m.peer is not None for m in self._mounts.values() if m is not mount)
-            mount.exclusive = self._may_be_exclusive and not others_here
+            holders = {lease.session for lease in leases.table(self._metadata.state).by_id.values()}
+            mount.exclusive = self._may_be_exclusive and not others_here and holders <= {mount.session}
             mount.takes_grants = hello.takes_grants
             return mount, self._welcome(mount)
 
@@ -206,6 +232,7 @@ class Mounts:
             lends=True,
             seed=self._metadata.state.volume.seed,
             leaves_whiteouts=self.leaves_whiteouts,
+            leases=True,
         )
 
     async def _recall(self, mount: Mount) -> None:
@@ -214,7 +241,7 @@ class Mounts:
             return
         recalled = mount.recalled = trio.Event()
         mount.peer.push(Recall())
-        self.recalls += 1
+        self._recalls += 1
         with trio.CancelScope(shield=True):  # who wants in may give up, but the other gives its caches up now
             with trio.move_on_after(_RECALL_S_MAX), DELAYS.during("recall", mount.label):
                 await recalled.wait()
@@ -225,7 +252,7 @@ class Mounts:
     def disconnected(self, mount: Mount, peer: MountPeer) -> None:
         """A connection ended; the session waits for the next."""
         if mount.peer is peer:
-            mount.peer = None
+            mount.peer, mount.has_hung_up = None, True
             mount.away_since = trio.current_time()
             mount.recalled.set()
 
@@ -266,6 +293,11 @@ class Mounts:
 
     async def run(self) -> None:
         """Give up those who stay away, and recall who is exclusive when another region may change something."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.recalling.run)
+            await self._look_on()
+
+    async def _look_on(self) -> None:
         while True:
             await next_beat(_LOOK_S)
             if not self._may_be_exclusive and any(mount.exclusive for mount in self._mounts.values()):

@@ -12,6 +12,7 @@ from dwd.model.segment import Segment
 from dwd.namespace.commands import StoreData
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.policies import effective, strongest
+from dwd.services.files.recalling import Recalling
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments
@@ -22,7 +23,11 @@ from dwd.wire.messages import Store
 class FileWriter:
     """Performs Store requests."""
 
-    def __init__(self, metadata: Metadata, segments: Segments, space: SpaceKeeper) -> None:
+    def __init__(
+        self, metadata: Metadata, segments: Segments, space: SpaceKeeper, recalling: Recalling | None = None
+    ) -> None:
+        """Without `recalling` it is for mounts of other regions: where there are some, there are no leases."""
+        self._log = recalling or metadata
         self._metadata = metadata
         self._segments = segments
         self._space = space
@@ -110,7 +115,7 @@ class FileWriter:
     def _submit(
         self, session: SessionId, request: Store, segment: Segment | None, done: Callable[[Outcome], None]
     ) -> None:
-        self._metadata.submit(
+        self._log.submit(
             StoreData(segment, request.files),
             done,
             session=session,

@@ -9,12 +9,12 @@ from dwd.namespace.commands import (
     BeginRotation,
     CloseSession,
     Command,
-    Operation,
     PutBrick,
     PutNode,
     Reap,
     UseToken,
 )
+from dwd.namespace.lease_commands import RecallLeases, ReturnLeases, RevokeLeases
 from dwd.namespace.outcomes import Outcome, Refused
 from dwd.namespace.region_commands import EnterRegions, FoundRegions, PutRegion
 from dwd.services.bricks.brick_roster import BrickRoster
@@ -40,14 +40,19 @@ class Watching:
         if outcome.orphans:
             self.mounts.orphaned(outcome.orphans, command.session)
         if type(command.operation) in _WATCHED:
-            self._tell(command.operation)
+            self._tell(command)
 
-    def _tell(self, operation: Operation) -> None:
-        match operation:
+    def _tell(self, command: Command) -> None:
+        match command.operation:
             case Reap(numbers=numbers):
                 self.orphans.gone(numbers)
             case CloseSession(session=session):
                 self.mounts.closed(session)
+                self.mounts.recalling.look()
+            case RecallLeases() | RevokeLeases():
+                self.mounts.recalling.look()
+            case ReturnLeases():
+                self.mounts.recalling.heard_of(command.session)
             case PutBrick():
                 self.roster.call()
             case PutNode() | UseToken():
@@ -55,6 +60,7 @@ class Watching:
             case BeginRotation() | AdvanceRotation():
                 self.authority_changed()
             case FoundRegions() | EnterRegions() | PutRegion():
+                self.mounts.recalling.look()
                 self.regions_changed()
             case _:
                 pass
@@ -70,5 +76,5 @@ class Watching:
 
 _WATCHED = frozenset(
     {Reap, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation}
-    | {FoundRegions, EnterRegions, PutRegion}
+    | {FoundRegions, EnterRegions, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
 )

@@ -30,7 +30,7 @@ class PeerForwarding:
             else:
                 done(None)
 
-        operations = tuple(Forwarded(one.session, one.request, one.answered, one.operation) for one in asked)
+        operations = tuple(Forwarded(one.session, one.request, one.answered, one.operation, one.stamp) for one in asked)
         self._calls.call(leader, Forward(operations), answered, _ANSWER_S_MAX)
 
 
@@ -38,7 +38,9 @@ def log_forwarded(metadata: Metadata, group: LeaderView, node: NodeId, request: 
     """Put what another node was asked for into our log, if we lead. Raises Overloaded."""
     if not group.leads:
         return NotLeading(group.leader)
-    asked = [Asked(one.operation, one.session, one.request, one.answered) for one in request.operations]
+    asked = [
+        Asked(one.operation, one.session, one.request, one.answered, stamp=one.stamp) for one in request.operations
+    ]
     try:
         metadata.log(asked, (node,))
     except NotLeader:

@@ -23,8 +23,9 @@ from dwd.namespace.commands import (
     Operation,
     TakeNumbers,
 )
+from dwd.namespace.lease_commands import TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
-from dwd.namespace.sessions import find_outcome
+from dwd.namespace.sessions import DAEMON_LABEL, find_outcome
 from dwd.namespace.state import State
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.ports import WallClock
@@ -33,7 +34,6 @@ from dwd.services.consensus.lead import deciding_term
 from dwd.services.metadata.numbering import Numbering
 from dwd.services.metadata.routing import Asked, Router
 
-_LABEL = "daemon"
 _STANDSTILL_NS_MAX = 60 * NS_PER_S  # of the time of commands, until this clock has come to that of the last one
 _NONE = RequestNumber(0)
 _NOBODY = SessionId(b"")  # the session of a daemon that is alone
@@ -62,7 +62,7 @@ class Metadata:
         """Begin the daemon's own session, and end those of its earlier starts; returns once a leader has said so."""
         invariant(self._router is not None, "S6", "a daemon that is alone needs no session")
         opened = trio.Event()
-        opening = Asked(OpenSession(session, _LABEL, node, daemon=True), _NOBODY, _NONE, _NONE)
+        opening = Asked(OpenSession(session, DAEMON_LABEL, node, daemon=True), _NOBODY, _NONE, _NONE)
         self._ask(opening, lambda _: opened.set(), bounded=False)
         self.pump()
         await opened.wait()
@@ -146,6 +146,8 @@ class Metadata:
             operation = replace(operation, number=self._new_numbers(1))
         elif isinstance(operation, TakeNumbers):
             operation = replace(operation, number=self._new_numbers(operation.count))
+        elif isinstance(operation, TakeLease):
+            operation = replace(operation, first=self._new_numbers(operation.count))
         now = self._clock.now_ns()
         self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
         if self._time - now > _STANDSTILL_NS_MAX:  # some clock was wrong: rather one step back than one time for hours

@@ -27,6 +27,7 @@ from dwd.model.units import MIB
 from dwd.namespace.commands import Command, OpenSession, Operation, Relocate, SetXattr, StoreData
 from dwd.namespace.outcomes import Outcome, Refused
 from dwd.services.consensus.lead import ANYBODYS
+from dwd.services.metadata.convoys import Convoys
 
 _OUTSTANDING_MAX: Final = 20_000  # refuse; at half of it whoever can waits
 _OUTSTANDING_BYTES_MAX: Final = 64 * MIB  # the same; a few times what a leader takes in a second
@@ -75,7 +76,7 @@ class Asked(msgspec.Struct, frozen=True, gc=False):  # one for each request, and
     request: RequestNumber
     answered: RequestNumber
     decided: Term = ANYBODYS  # the term in which a leader decided it as such
-    stamp: int = 0  # of files, as a mount has shown it: none does while there are other nodes
+    stamp: int = 0  # of files, as a mount has shown it: such changes keep their order (convoys.py)
 
     @property
     def key(self) -> tuple[SessionId, RequestNumber]:
@@ -122,6 +123,7 @@ class Router:
         self._outstanding: dict[tuple[SessionId, RequestNumber], _Outstanding] = {}
         self._bytes = 0  # of what is outstanding
         self._fresh: list[_Outstanding] = []
+        self._convoys = Convoys[_Outstanding](lambda one: one.weight)
         self._wake = trio.Event()
         self._rests = False  # run() waits to be woken: nothing was under way for a while
         self._eased = trio.Event()  # replaced when somebody has to wait for it
@@ -164,13 +166,18 @@ class Router:
         one = _Outstanding(asked, [done], weight, trio.current_time(), TRACE.get())
         self._outstanding[asked.key] = one
         self._bytes += weight
-        self._fresh.append(one)
+        if asked.stamp:
+            self._convoys.add(asked.session, one)
+        else:
+            self._fresh.append(one)
         if self._rests:
             self._rests = False
             self._wake.set()
 
     def pump(self) -> None:
         """Send what is new."""
+        for convoy in self._convoys.leaving():
+            self._send(convoy)
         if self._fresh:
             fresh, self._fresh = self._fresh, []
             self._send(fresh)
@@ -183,6 +190,8 @@ class Router:
         one = self._outstanding.pop(key, None)
         if one is not None:
             self._bytes -= one.weight
+            if one.asked.stamp and self._convoys.end(one.asked.session, one):
+                self._wake.set()
             self._group.waited(trio.current_time() - one.since)
             if not self.is_full:
                 self._eased.set()
@@ -210,6 +219,11 @@ class Router:
                 self._group.waited(_LOOK_S, still=True)  # this look's share of the wait
             self._end_what_is_void()
             self._send(self._due())
+            for convoy in self._convoys.under_way():
+                if self._is_due(convoy[0]):
+                    self._send(convoy)
+            for convoy in self._convoys.leaving():
+                self._send(convoy)
 
     def _end_what_is_void(self) -> None:
         """Tell of decisions under a lead that is over. One may have counted in a snapshot that replaced our state."""
@@ -219,13 +233,11 @@ class Router:
                 self._end(key, self._recall(*key) or Refused(errno.ESTALE))
 
     def _due(self) -> list[_Outstanding]:
-        lead, before = self._lead, trio.current_time() - _AGAIN_S
-        new = set(map(id, self._fresh))
-        return [
-            one
-            for one in self._outstanding.values()
-            if id(one) not in new and (one.sent is None or one.sent != lead or one.at < before)
-        ]
+        new = set(self._fresh)
+        return [one for one in self._outstanding.values() if not (one.asked.stamp or one in new) and self._is_due(one)]
+
+    def _is_due(self, one: _Outstanding) -> bool:
+        return one.sent is None or one.sent != self._lead or one.at < trio.current_time() - _AGAIN_S
 
     def _may_go(self, asked: Asked) -> bool:
         return asked.decided == ANYBODYS or (self._group.leads and self._group.term == asked.decided)
@@ -241,7 +253,7 @@ class Router:
             return
         if not self._group.leads and lead[0] == self._group.node_id:
             return  # it does not lead quite yet: run() looks again
-        for frame in _frames(batch):
+        for frame in [batch] if batch[0].asked.stamp else _frames(batch):
             if self._group.leads:
                 self._log(frame, lead)
             else:

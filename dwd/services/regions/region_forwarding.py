@@ -28,6 +28,7 @@ from dwd.namespace.commands import (
     TakeNumbers,
     Transfer,
 )
+from dwd.namespace.lease_commands import ReturnLeases, TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.realms import may_change
 from dwd.namespace.whiteouts import LeaveWhiteout
@@ -44,6 +45,7 @@ from dwd.wire.region_messages import ChangedThere, ChangeThere, StoreThere
 _ANSWER_S_MAX: Final = 30.0
 _COMES_S_MAX: Final = 30.0
 _AGAIN_S: Final = 0.2  # before another home is looked for
+_OfHere = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
 
 
 class Forwarding:
@@ -63,17 +65,17 @@ class Forwarding:
             came, self._came = self._came, trio.Event()
             came.set()
 
-    def is_sent(self, operation: Shippable | TakeNumbers | LeaveWhiteout) -> bool:
+    def is_sent(self, operation: Shippable | _OfHere) -> bool:
         """Whether a change is to be sent to its home, and not to our own log."""
-        if isinstance(operation, TakeNumbers | LeaveWhiteout):
-            return False  # numbers are of this region, and a whiteout is refused in all of them
+        if isinstance(operation, _OfHere):
+            return False  # numbers and leases are of this region, and a whiteout is refused in all of them
         realm = may_change(self._metadata.state, operation)
         return realm is not None and realm.forwards and realm.home != self._metadata.state.volume.region
 
     async def change(self, session: SessionId, request: Mutate) -> Outcome:
         """Have the home do it. Raises Unreachable, or the home's Fault: asked again, it still happens once."""
-        if isinstance(request.operation, TakeNumbers | LeaveWhiteout):
-            raise BadRequest("a region gives numbers to its own mounts only")
+        if isinstance(request.operation, _OfHere):
+            raise BadRequest("a region gives numbers and leases to its own mounts only")
         there = ChangeThere(session, request.request, request.answered, request.operation)
         return await self._send(session, request.operation, there)
 

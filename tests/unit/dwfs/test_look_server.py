@@ -25,6 +25,7 @@ from dwfs import asking
 from dwfs.asking import NotAsked, Silent, ask_daemon, ask_mount, evidence_of, located
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
+from dwfs.cache.leases import Leases
 from dwfs.cache.names import NameCache
 from dwfs.client import Client
 from dwfs.handles import Handles
@@ -65,7 +66,7 @@ async def serve(tmp_path: Path, nursery: trio.Nursery) -> Daemon:
     names.put(ROOT, b"known", InodeNumber(7), 1)
     interrupter = Interrupter((), handles, lambda _, __: False, lambda _: None, lambda _: (), lambda: 0)
     reporter = Reporter(client, Dirty(), Traffic())
-    server = LookServer(os.fsencode(tmp_path), client, names, Coherence(), reporter, interrupter)
+    server = LookServer(os.fsencode(tmp_path), client, names, Coherence(Leases(lambda: 0.0)), reporter, interrupter)
     nursery.start_soon(server.run, _DEVICE)
     await trio.testing.wait_all_tasks_blocked()
     return daemon

@@ -70,7 +70,8 @@ def test_bytes_are_bounded_and_counted(puts: list[tuple[int, int, int, int]]) ->
             found = [cache.get(InodeNumber(number), index, LogIndex(c)) for c in (1, 2, 3)]
             held += sum(len(f) for f in found if f is not None)
     assert held <= 3 * KEEPING_BYTES + 64
-    cache.clear()
+    for number in range(1, 4):
+        cache.drop(InodeNumber(number))
     assert cache.held_bytes == 0
 
 

@@ -13,12 +13,10 @@ from dwd.namespace.commands import MakeNode
 from dwd.wire.messages import PROTOCOL_VERSION, Welcome
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
-from dwfs.cache.foresight import Foresight
-from dwfs.cache.names import NameCache
+from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
 from dwfs.config import MountOptions
-from dwfs.engine.ahead import Ahead
-from dwfs.engine.directories import Directories
+from dwfs.engine.assembly import assemble
 from dwfs.engine.feeding import Feeder
 from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
@@ -82,8 +80,7 @@ class World:
         self.listener.welcomed(welcome)
 
 
-def _introduced(client: FakeClient, options: MountOptions, nursery: trio.Nursery) -> World:
-    coherence, references, names, handles, dirty = Coherence(), References(), NameCache(), Handles(), Dirty()
+async def _introduced(client: FakeClient, options: MountOptions, nursery: trio.Nursery) -> World:
     dropped: list[InodeNumber] = []
 
     async def drop_pages(number: InodeNumber) -> None:
@@ -96,62 +93,11 @@ def _introduced(client: FakeClient, options: MountOptions, nursery: trio.Nursery
         await trio.lowlevel.checkpoint()
         fed.append((number, offset, bytes(data)))
 
-    listener = Listener(coherence, references, drop_pages)
-    inodes = Inodes(client, coherence, dirty)
-    patience = Patience(Silence(options.timeout))
-    flusher = Flusher(client, dirty, inodes, handles, patience)
-    orphans = Orphans(client, references, dirty, inodes, flusher.blocks)
-    feeder = Feeder(client, coherence, inodes, dirty, handles, feed_pages)
-    foresight = Foresight(inodes.cache, names)
-    ahead = Ahead(
-        client=client,
-        options=options,
-        coherence=coherence,
-        inodes=inodes,
-        foresight=foresight,
-        flusher=flusher,
-        handles=handles,
-        patience=patience,
-    )
-    listener.introduce(client, orphans, flusher, feeder, ahead)
-    directories = Directories(
-        client=client,
-        coherence=coherence,
-        inodes=inodes,
-        names=names,
-        ahead=ahead,
-        references=references,
-        handles=handles,
-    )
-    files = Files(
-        client=client,
-        options=options,
-        coherence=coherence,
-        inodes=inodes,
-        dirty=dirty,
-        flusher=flusher,
-        feeder=feeder,
-        orphans=orphans,
-        references=references,
-        handles=handles,
-    )
-    namespace = Namespace(
-        client=client,
-        options=options,
-        coherence=coherence,
-        inodes=inodes,
-        names=names,
-        foresight=foresight,
-        ahead=ahead,
-        dirty=dirty,
-        flusher=flusher,
-        orphans=orphans,
-        references=references,
-        files=files,
-        directories=directories,
-    )
-    parts = (options, client, coherence, dirty, references, handles, inodes, flusher, feeder, orphans)
-    return World(*parts, files, namespace, listener, nursery, dropped, fed)
+    listener = Listener(Coherence(Leases(trio.current_time)), References(), drop_pages)
+    made = assemble(client, listener, options, Patience(Silence(options.timeout)), feed_pages)
+    await made.start(nursery)
+    parts = (options, client, made.coherence, made.dirty, made.references, made.handles, made.inodes, made.flusher)
+    return World(*parts, made.feeder, made.orphans, made.files, made.namespace, listener, nursery, dropped, fed)
 
 
 @pytest.fixture
@@ -164,12 +110,8 @@ def options() -> MountOptions:
 async def world(options: MountOptions) -> AsyncIterator[World]:
     """A mount that is alone on its volume."""
     async with trio.open_nursery() as nursery:
-        made = _introduced(FakeClient(), options, nursery)
+        made = await _introduced(FakeClient(), options, nursery)
         made.client.available = GIB
-        await nursery.start(made.flusher.run)
-        nursery.start_soon(made.feeder.run)
-        nursery.start_soon(made.orphans.run)
-        nursery.start_soon(made.listener.run)
         made.welcome(exclusive=True)
         yield made
         nursery.cancel_scope.cancel()

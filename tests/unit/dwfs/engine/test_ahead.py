@@ -229,8 +229,9 @@ async def test_numbers_are_taken_anew_with_each_connection(world: World, autojum
 async def test_a_synchronous_mount_waits_for_everything(autojump_clock: MockClock) -> None:
     """That is what it is for."""
     async with trio.open_nursery() as nursery:
-        world = _introduced(FakeClient(), MountOptions(sync=True), nursery)
+        world = await _introduced(FakeClient(), MountOptions(sync=True), nursery)
         world.welcome(exclusive=True)
         await world.make()
         assert not waiting(world)
         assert world.client.asked_for(wire.Barrier) == 1
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,180 @@
+"""Leases on inodes, as the log has them: who holds which, and what may not happen while they do (DESIGN D6, ADR 21).
+
+A lease names inodes; that of a directory covers its entries, too. Nobody else changes what a read lease covers. Nobody
+else changes or reads what a write lease covers, and its holder may know more of it than the state. A lease is recalled
+for who waits, and then returned; or revoked when its holder is silent: what that one still sends is refused (Gray and
+Cheriton, "Leases", 1989). No time is kept here: who revokes has waited (services/files/recalling.py).
+"""
+
+import errno
+from collections.abc import Iterable
+from typing import Final, assert_never
+
+from msgspec.structs import replace
+
+from dwd.model.checks import invariant
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber, LeaseId, SessionId
+from dwd.model.limits import LEASED_INODES_MAX, LEASES_MAX
+from dwd.namespace import keys, records
+from dwd.namespace.commands import (
+    Command,
+    Link,
+    MakeNode,
+    Operation,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    SetAttributes,
+    SetXattr,
+    StoreData,
+    Unlink,
+)
+from dwd.namespace.lease_commands import OfLeases, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
+from dwd.namespace.lease_table import LeaseTable
+from dwd.namespace.outcomes import Done, Refused
+from dwd.namespace.records import LeaseRecord, LeaseStanding
+from dwd.namespace.state import State
+from dwd.namespace.whiteouts import LeaveWhiteout
+
+LEASED: Final = Refused(errno.EWOULDBLOCK)  # not yet: it is not kept, so the same request may be logged again
+FENCED: Final = Refused(errno.EIO)  # it was done or held back under a lease that is lost
+
+
+def table(state: State) -> LeaseTable:
+    """All leases."""
+    if state.known_leases is None:
+        rows = state.store.range(*keys.table(b"s"))
+        state.known_leases = LeaseTable(records.LEASE.decode(raw) for _, raw in rows)
+    return state.known_leases
+
+
+def touched(state: State, operation: Operation) -> list[InodeNumber]:  # noqa: PLR0911 - one line a command
+    """The inodes that a mount's operation changes, or is refused for.
+
+    When a file was read last is no change here: else each reader would recall all others.
+    """
+    match operation:
+        case MakeNode(parent=parent):
+            return [parent]
+        case StoreData(files=files):
+            return [file.number for file in files if file.ranges or file.inline or file.mtime is not None]
+        case SetAttributes(number=number) | SetXattr(number=number) | RemoveXattr(number=number):
+            return [number]
+        case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
+            return at(state, parent, name)
+        case Rename() | LeaveWhiteout():
+            return at(state, operation.parent, operation.name) + at(state, operation.new_parent, operation.new_name)
+        case Link(number=number, parent=parent):
+            return [number, parent]
+        case _:
+            return []
+
+
+def at(state: State, parent: InodeNumber, name: bytes) -> list[InodeNumber]:
+    """A directory, and what has a name in it."""
+    entry = state.find_entry(parent, name)
+    return [parent] if entry is None else [parent, entry.number]
+
+
+def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], *, to_write: bool) -> set[LeaseId]:
+    """The leases of others that must end before a session reads these inodes, or changes them."""
+    leases = table(state)
+    return {one.id for number in numbers for one in leases.covering(number) if _bars(one, session, to_write=to_write)}
+
+
+def _bars(lease: LeaseRecord, session: SessionId, *, to_write: bool) -> bool:
+    return lease.session != session and lease.standing is not LeaseStanding.REVOKED and (to_write or lease.writes)
+
+
+def hindrance(state: State, command: Command) -> Refused | None:
+    """Why a session's command may not be performed (invariant N13): LEASED, or FENCED; None: it may."""
+    leases = table(state)
+    if not leases.by_id:
+        return None
+    covering = [one for number in touched(state, command.operation) for one in leases.covering(number)]
+    if command.stamp or isinstance(command.operation, StoreData):
+        own = (one for one in covering if one.session == command.session)
+        if any(one.standing is LeaseStanding.REVOKED for one in own):
+            return FENCED
+    if any(_bars(one, command.session, to_write=True) for one in covering):
+        return FENCED if command.stamp else LEASED  # what its mount has answered cannot come later than it said
+    return None
+
+
+def lends(state: State, number: InodeNumber) -> bool:
+    """Whether the session in hand may make something under this number, by a lease."""
+    lender = table(state).lender(number)
+    return lender is not None and lender.session == state.session and state.find_inode(number) is None
+
+
+def end_those_of(state: State, session: SessionId) -> None:
+    """A session is closed."""
+    for lease in [one.id for one in table(state).by_id.values() if one.session == session]:
+        _remove(state, lease)
+
+
+def perform(state: State, op: OfLeases) -> Done:
+    """Change the table. Leases that are gone, or stand otherwise than the command supposes, are passed over."""
+    if isinstance(op, TakeLease):
+        return _take(state, op)
+    for lease in op.ids:
+        record = table(state).by_id.get(lease)
+        if record is not None:
+            _end(state, op, record)
+    return Done()
+
+
+def _end(state: State, op: ReturnLeases | RecallLeases | RevokeLeases, record: LeaseRecord) -> None:
+    match op:
+        case ReturnLeases():
+            if record.session == state.session:
+                _remove(state, record.id)
+        case RecallLeases():
+            if record.standing is LeaseStanding.HELD:
+                _put(state, replace(record, standing=LeaseStanding.RECALLED))
+        case RevokeLeases():
+            if record.standing is LeaseStanding.RECALLED and record.writes:
+                _put(state, replace(record, standing=LeaseStanding.REVOKED))  # the fence, until it is returned
+            elif record.standing is LeaseStanding.RECALLED:
+                _remove(state, record.id)
+        case _:
+            assert_never(op)
+
+
+def _take(state: State, op: TakeLease) -> Done:
+    if not state.session or (op.count and not op.writes):
+        raise NamespaceRefusal(errno.EINVAL)
+    leases = table(state)
+    numbers = tuple(number for number in dict.fromkeys(op.numbers) if _is_free(state, number, to_write=op.writes))
+    is_full = len(leases.by_id) >= LEASES_MAX or leases.named + len(numbers) > LEASED_INODES_MAX
+    if not numbers or is_full or state.volume.region:
+        return Done()
+    record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, LeaseStanding.HELD, numbers)
+    if op.count:
+        invariant(op.first >= state.volume.next_number, "N1", op.first)
+        state.volume.next_number = end = InodeNumber(op.first + op.count)
+        record = replace(record, first=op.first, end=end)
+    _put(state, record)
+    return Done(value=record.id)
+
+
+def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
+    """Nor is it while somebody waits for it, or while the one who asks is fenced from it."""
+    return state.find_inode(number) is not None and not any(
+        _bars(one, state.session, to_write=to_write)
+        or one.standing is LeaseStanding.RECALLED
+        or (one.standing is LeaseStanding.REVOKED and one.session == state.session)
+        for one in table(state).covering(number)
+    )
+
+
+def _put(state: State, record: LeaseRecord) -> None:
+    record = replace(record, changed=state.index)
+    table(state).put(record)
+    state.put(keys.lease(record.id), records.LEASE.encode(record))
+
+
+def _remove(state: State, lease: LeaseId) -> None:
+    table(state).remove(lease)
+    state.delete(keys.lease(lease))

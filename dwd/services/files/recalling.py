@@ -1,0 +1,245 @@
+"""Who waits for leases of others, and how they end: recalled by the log, told to their holders, revoked if need be.
+
+Every node does the same: it recalls what its own mounts wait for, tells its own mounts what is recalled, and revokes
+what stays so. A holder relies on a lease for LEASE_TERM_S from when it last asked whether it stands; so after a recall
+it is over within that time, whatever became of the holder. Time is counted in looks, each behind a fresh read: a node
+that was stopped, or a cluster without a leader, has not waited, for the holder could not have answered.
+
+Bound: _WAITING_MAX requests wait; more are refused.
+"""
+
+import logging
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Protocol, TypeAlias
+
+import attrs
+import trio
+
+from dwd.model.errors import DwError, Overloaded
+from dwd.model.ids import LeaseId, RequestNumber, SessionId
+from dwd.model.limits import LEASE_IDS_MAX, LEASE_TERM_S
+from dwd.namespace import leases
+from dwd.namespace.commands import Operation
+from dwd.namespace.lease_commands import RecallLeases, RevokeLeases
+from dwd.namespace.outcomes import Outcome
+from dwd.namespace.records import LeaseRecord, LeaseStanding
+from dwd.namespace.sessions import find_session
+from dwd.services.metadata.metadata import Metadata
+from dwd.services.timing.delays import DELAYS, Delaying
+from dwd.wire.messages import LeasesRecalled, Push
+
+_LOOK_S: Final = 0.1
+_TERM_LOOKS: Final = math.ceil(1.25 * LEASE_TERM_S / _LOOK_S)  # the holder's clock may be slower by so much
+_SILENT_LOOKS: Final = 100  # of the holder of a write lease: what it has not sent is lost with it
+_SENDING_LOOKS_MAX: Final = 600  # of one that says that it is still sending
+_WAITING_MAX: Final = 4096
+
+Obstacles: TypeAlias = Callable[[], set[LeaseId]]
+
+log = logging.getLogger(__name__)
+
+
+class Holders(Protocol):
+    """The mounts of this node."""
+
+    def tell(self, session: SessionId, message: Push) -> None:
+        """Say something to one, if it is connected here."""
+
+    def has_hung_up(self, session: SessionId) -> bool:
+        """Whether it was connected to this process and is not: one that lives is back within a second."""
+
+
+@attrs.frozen(eq=False)
+class _Waiter:
+    obstacles: Obstacles
+    go_on: Callable[[], None]  # raises DwError: not now
+    delay: Delaying
+
+
+@attrs.define(eq=False)
+class _Recall:
+    """In looks since this node knows of it."""
+
+    age: int = 0
+    silence: int = 0
+    absence: int = 0
+
+
+class Recalling:
+    """All who wait at this node, and all leases that are recalled."""
+
+    def __init__(self, metadata: Metadata, holders: Holders) -> None:
+        self._metadata = metadata
+        self._holders = holders
+        self._waiting: list[_Waiter] = []
+        self._proposed: set[LeaseId] = set()  # to be recalled or revoked, and no outcome yet
+        self._recalls: dict[LeaseId, _Recall] = {}
+        self._changed = trio.Event()
+        self._recalled = trio.Event()
+        self.recalls = 0  # that this node asked for, since the start
+
+    def submit(
+        self,
+        operation: Operation,
+        done: Callable[[Outcome], None],
+        *,
+        session: SessionId,
+        request: RequestNumber,
+        answered: RequestNumber,
+        stamp: int = 0,
+    ) -> None:
+        """As Metadata.submit, when no lease is in the way. Nothing is withdrawn: a copy may be in a log already."""
+
+        def heard(outcome: Outcome) -> None:
+            if outcome == leases.LEASED:
+                self._wait(obstacles, submit)  # a lease came between: these are few
+            else:
+                done(outcome)
+
+        def submit() -> None:
+            self._metadata.submit(operation, heard, session=session, request=request, answered=answered, stamp=stamp)
+
+        obstacles = partial(self._in_the_way, session, operation)
+        if not stamp and obstacles():
+            self.when_clear(obstacles, submit)  # the log would say the same
+        else:
+            submit()
+
+    def when_clear(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
+        """Recall leases, and call `go_on` in a turn in which there is none. Raises Overloaded."""
+        if len(self._waiting) >= _WAITING_MAX:
+            raise Overloaded(f"{_WAITING_MAX} requests wait for mounts to return their leases; try again later")
+        self._wait(obstacles, go_on)
+
+    def look(self) -> None:
+        """Leases have been recalled, or have ended."""
+        self._changed.set()
+
+    def heard_of(self, session: SessionId) -> None:
+        """A holder returns leases, or says that it is still sending."""
+        known = leases.table(self._metadata.state).by_id
+        for lease, recall in self._recalls.items():
+            if lease in known and known[lease].session == session:
+                recall.silence = 0
+        self.look()
+
+    async def run(self) -> None:
+        """For ever; it rests while nobody waits and nothing is recalled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._count_looks)
+            while True:
+                self._changed = trio.Event()
+                self._recall(self._go_on() | self._among_regions())
+                self._tell_holders()
+                self._metadata.pump()
+                with trio.move_on_after(_LOOK_S if self._waiting or self._recalls else math.inf):
+                    await self._changed.wait()
+
+    def _in_the_way(self, session: SessionId, operation: Operation) -> set[LeaseId]:
+        state = self._metadata.state
+        if not leases.table(state).by_id:
+            return set()
+        return leases.obstacles(state, session, leases.touched(state, operation), to_write=True)
+
+    def _wait(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
+        delay = DELAYS.during("recall", self._holder_of(obstacles()))
+        DELAYS.begin(delay)
+        self._waiting.append(_Waiter(obstacles, go_on, delay))
+        self.look()
+
+    def _holder_of(self, some: set[LeaseId]) -> str:
+        state = self._metadata.state
+        session = find_session(state, leases.table(state).by_id[min(some)].session) if some else None
+        return "" if session is None else session.label
+
+    def _go_on(self) -> set[LeaseId]:
+        """Let those go on who can; what the others wait for."""
+        waiting, self._waiting = self._waiting, []
+        wanted: set[LeaseId] = set()
+        for waiter in waiting:
+            obstacles = waiter.obstacles()
+            wanted |= obstacles
+            if obstacles or not _goes_on(waiter):
+                self._waiting.append(waiter)
+        return wanted
+
+    def _among_regions(self) -> set[LeaseId]:
+        """What other regions ship waits for nobody: where there are some, no lease stands."""
+        state = self._metadata.state
+        return set(leases.table(state).by_id) if state.volume.region else set()
+
+    def _recall(self, wanted: set[LeaseId]) -> None:
+        known = leases.table(self._metadata.state).by_id
+        held = [lease for lease in wanted if lease in known and known[lease].standing is LeaseStanding.HELD]
+        self.recalls += len(self._propose(RecallLeases, held))
+
+    def _propose(self, command: type[RecallLeases | RevokeLeases], some: list[LeaseId]) -> tuple[LeaseId, ...]:
+        """Those of them that are not on their way already; what fails, or has no room, is left to the next look."""
+        ids = tuple(sorted(set(some) - self._proposed)[:LEASE_IDS_MAX])
+        if not ids:
+            return ()
+        self._proposed.update(ids)
+        try:
+            self._metadata.submit(command(ids), lambda _: self._proposed.difference_update(ids))
+        except DwError:
+            self._proposed.difference_update(ids)
+            return ()
+        return ids
+
+    def _tell_holders(self) -> None:
+        """At each look anew: a holder may have been away."""
+        table = leases.table(self._metadata.state)
+        self._recalls = {lease: self._recalls.get(lease) or _Recall() for lease in table.recalled}
+        by_holder: dict[SessionId, list[LeaseId]] = {}
+        for lease in sorted(table.recalled):
+            by_holder.setdefault(table.by_id[lease].session, []).append(lease)
+        for session, ids in by_holder.items():
+            self._holders.tell(session, LeasesRecalled(tuple(ids)))
+        if self._recalls:
+            self._recalled.set()
+
+    async def _count_looks(self) -> None:
+        while True:
+            if not self._recalls:
+                self._recalled = trio.Event()
+                await self._recalled.wait()
+            before = dict(self._recalls)
+            await trio.sleep(_LOOK_S)
+            if before.keys() & self._recalls.keys() and await self._is_fresh():
+                self._revoke(before)
+
+    async def _is_fresh(self) -> bool:
+        try:
+            await self._metadata.refresh()
+        except DwError:
+            return False
+        return True
+
+    def _revoke(self, recalls: dict[LeaseId, _Recall]) -> None:
+        table = leases.table(self._metadata.state)
+        records = [table.by_id[lease] for lease in recalls if lease in table.recalled]
+        over = [record.id for record in records if self._is_over(record, recalls[record.id])]
+        for lease in self._propose(RevokeLeases, over):
+            what = "; what it has not sent under it is lost" if table.by_id[lease].writes else ""
+            log.warning("the mount %s does not return lease %d: it is revoked%s", self._holder_of({lease}), lease, what)
+        self._metadata.pump()
+
+    def _is_over(self, record: LeaseRecord, recall: _Recall) -> bool:
+        """After one more look."""
+        recall.age += 1
+        recall.silence += 1
+        recall.absence = recall.absence + 1 if self._holders.has_hung_up(record.session) else 0
+        if not record.writes:
+            return recall.age >= _TERM_LOOKS
+        return recall.absence >= _TERM_LOOKS or recall.silence >= _SILENT_LOOKS or recall.age >= _SENDING_LOOKS_MAX
+
+
+def _goes_on(waiter: _Waiter) -> bool:
+    try:
+        waiter.go_on()
+    except DwError:
+        return False
+    DELAYS.end(waiter.delay)
+    return True

@@ -1,0 +1,103 @@
+"""The engine put together, for a mount and for whoever tests one without a kernel."""
+
+from typing import TypedDict
+
+import attrs
+import trio
+
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.dirty import Dirty
+from dwfs.cache.foresight import Foresight
+from dwfs.cache.names import NameCache
+from dwfs.cache.references import References
+from dwfs.client import Client
+from dwfs.config import MountOptions
+from dwfs.engine.ahead import Ahead
+from dwfs.engine.directories import Directories
+from dwfs.engine.feeding import Feeder, FeedPages
+from dwfs.engine.files import Files
+from dwfs.engine.flusher import Flusher
+from dwfs.engine.inodes import Inodes
+from dwfs.engine.leasing import Leasing
+from dwfs.engine.listener import Listener
+from dwfs.engine.namespace import Namespace
+from dwfs.engine.orphans import Orphans
+from dwfs.handles import Handles
+from dwfs.patience import Patience
+
+
+@attrs.frozen
+class Engine:
+    """Its parts."""
+
+    coherence: Coherence
+    references: References
+    names: NameCache
+    handles: Handles
+    dirty: Dirty
+    inodes: Inodes
+    flusher: Flusher
+    feeder: Feeder
+    orphans: Orphans
+    listener: Listener
+    leasing: Leasing
+    directories: Directories
+    files: Files
+    namespace: Namespace
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        """Start its tasks."""
+        await nursery.start(self.flusher.run)
+        for part in (self.feeder, self.orphans, self.listener, self.leasing):
+            nursery.start_soon(part.run)
+
+
+class _Common(TypedDict):
+    client: Client
+    coherence: Coherence
+    inodes: Inodes
+
+
+def assemble(
+    client: Client, listener: Listener, options: MountOptions, patience: Patience, feed_pages: FeedPages
+) -> Engine:
+    """Introduce the parts to each other. The client's observer is there before them."""
+    coherence, references = listener.coherence, listener.references
+    names, handles, dirty = NameCache(), Handles(), Dirty()
+    inodes = Inodes(client, coherence, dirty)
+    flusher = Flusher(client, dirty, inodes, handles, patience)
+    orphans = Orphans(client, references, dirty, inodes, flusher.blocks)
+    feeder = Feeder(client, coherence, inodes, dirty, handles, feed_pages)
+    foresight = Foresight(inodes.cache, names)
+    common = _Common(client=client, coherence=coherence, inodes=inodes)
+    ahead = Ahead(**common, options=options, foresight=foresight, flusher=flusher, handles=handles, patience=patience)
+    directories = Directories(**common, names=names, ahead=ahead, references=references, handles=handles)
+    leasing = Leasing(
+        **common, options=options, names=names, foresight=foresight, flusher=flusher, directories=directories
+    )
+    listener.introduce(client, orphans, flusher, feeder, ahead, leasing)
+    files = Files(
+        **common,
+        options=options,
+        dirty=dirty,
+        flusher=flusher,
+        feeder=feeder,
+        orphans=orphans,
+        references=references,
+        handles=handles,
+    )
+    namespace = Namespace(
+        **common,
+        options=options,
+        names=names,
+        foresight=foresight,
+        ahead=ahead,
+        dirty=dirty,
+        flusher=flusher,
+        orphans=orphans,
+        references=references,
+        files=files,
+        directories=directories,
+    )
+    known = (coherence, references, names, handles, dirty, inodes)
+    return Engine(*known, flusher, feeder, orphans, listener, leasing, directories, files, namespace)

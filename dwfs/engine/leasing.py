@@ -1,0 +1,239 @@
+"""Takes, renews and returns the leases of this mount (dwfs.cache.leases). No operation ever waits for this.
+
+One question about them is under way at a time, and its answer is taken in where it arrives, in its order among the
+others: so a renewal speaks of all that are held, and nothing that came behind a grant is older than it.
+
+A lease ends here at once; then what was written under it is sent, and then the daemon is told, which takes that
+behind the changes of names that were made under it.
+"""
+
+import logging
+import math
+from collections.abc import Callable, Iterable
+from functools import partial
+from time import CLOCK_BOOTTIME, clock_gettime
+from typing import Final
+
+import trio
+
+from dwd.model.errors import DwError
+from dwd.model.ids import InodeNumber, LeaseId
+from dwd.model.limits import LEASE_IDS_MAX
+from dwd.namespace.lease_commands import ReturnLeases, TakeLease
+from dwd.wire.messages import Leased, Renew, Standing
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.foresight import Foresight
+from dwfs.cache.inodes import Asked
+from dwfs.cache.leases import Lease
+from dwfs.cache.names import NameCache
+from dwfs.calls import Call
+from dwfs.client import Client
+from dwfs.config import MountOptions
+from dwfs.engine.directories import Directories
+from dwfs.engine.flusher import Flusher
+from dwfs.engine.inodes import Inodes
+
+_LOOK_S: Final = 1.0  # for leases that are not used
+_GATHER_S: Final = 0.01  # between two questions: wishes come in company
+_FAILED_S: Final = 0.5  # behind one that failed
+_REFUSED_S: Final = 10.0  # behind one that was refused: there are regions, or older nodes
+_SENDING_S: Final = 2.0  # so often the daemon hears that a lease is still being returned
+_LISTED_MAX: Final = 4096  # entries of a directory that is read whole when it is leased to be written
+
+log = logging.getLogger(__name__)
+boot_clock: Final = partial(clock_gettime, CLOCK_BOOTTIME)
+
+
+class Leasing:
+    """One task that asks, and one for each return."""
+
+    def __init__(  # noqa: PLR0913  the engine's parts meet here
+        self,
+        *,
+        client: Client,
+        options: MountOptions,
+        coherence: Coherence,
+        inodes: Inodes,
+        names: NameCache,
+        foresight: Foresight,
+        flusher: Flusher,
+        directories: Directories,
+    ) -> None:
+        self._client = client
+        self._may_write = not options.sync
+        self._coherence = coherence
+        self._leases = coherence.leases
+        self._inodes = inodes
+        self._names = names
+        self._foresight = foresight
+        self._flusher = flusher
+        self._directories = directories
+        self._grants = False  # the daemon knows of leases
+        self._refused_until = -math.inf
+        self._is_taking = False
+        self._returning: set[LeaseId] = set()
+        self._ended: list[tuple[LeaseId, bool]] = []  # and whether it was one to write; no task has them yet
+        self._to_ask, self._to_return = trio.Event(), trio.Event()
+        self._leases.wake = lambda: self._to_ask.set()  # noqa: PLW0108 - the event is another each time
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._ask_on)
+            while True:
+                with trio.move_on_after(_LOOK_S if self._leases else math.inf):
+                    await self._to_return.wait()
+                for lease in self._leases.spare():
+                    self._end(lease)
+                self._to_return = trio.Event()
+                ended, self._ended = self._ended, []
+                for written in (one for one, writes in ended if writes):
+                    nursery.start_soon(self._send_and_return, written)
+                read = [one for one, writes in ended if not writes]
+                for first in range(0, len(read), LEASE_IDS_MAX):
+                    nursery.start_soon(self._return, tuple(read[first : first + LEASE_IDS_MAX]))
+
+    def welcomed(self, *, grants: bool) -> None:
+        """A connection is up. Leases outlive the last one: the log has them."""
+        self._grants = grants
+        if self._coherence.exclusive or not grants:
+            self.return_all()
+
+    def return_all(self) -> None:
+        """None is needed any more."""
+        for lease in self._leases.all():
+            self._end(lease)
+
+    def recalled(self, ids: Iterable[LeaseId]) -> None:
+        """Somebody waits for these."""
+        for one in ids:
+            lease = self._leases.find(one)
+            if lease is not None:
+                self._end(lease)
+                if lease.writes:
+                    self._leases.wishes.lost(lease.named, self._leases.clock())
+            elif one not in self._returning and not self._is_taking:  # else its grant may be on its way
+                self._have_returned(one, writes=False)
+
+    # Asking
+
+    async def _ask_on(self) -> None:
+        while True:
+            await self._to_ask.wait()
+            self._to_ask = trio.Event()
+            if self._leases.wants_renewal:
+                await self._renew()
+            wish = self._next_wish()
+            if wish is not None:
+                await self._take(wish)
+            if self._leases.wishes:
+                self._to_ask.set()
+            await trio.sleep(_GATHER_S)
+
+    def _next_wish(self) -> TakeLease | None:
+        """Those that cannot be had now are dropped: what is needed is wished for again."""
+        leases, now = self._leases, self._leases.clock()
+        emptied = leases.wishes.take_emptied()
+        if emptied is not None:
+            entries = self._names.listed(emptied).values()
+            leases.wishes.entries((number for number in entries if not leases.is_written(number)), now)
+        wish = leases.wishes.take()
+        if wish is None or self._coherence.exclusive or not self._grants or now < self._refused_until:
+            return None
+        return wish if self._may_write or not wish.writes else None
+
+    async def _renew(self) -> None:
+        if self._leases and self._grants:
+            heard = partial(self._renewed, self._leases.clock())
+            if (await _answer(lambda then: self._client.ask(Renew()).when_over(then), heard)).failure is not None:
+                await trio.sleep(_FAILED_S)
+        self._leases.wants_renewal = False
+
+    def _renewed(self, asked_at: float, call: Call) -> None:
+        if isinstance(call.reply, Standing):
+            held = set(call.reply.held)
+            self.recalled({lease.id for lease in self._leases.all()} - held)
+            self.recalled((*call.reply.recalled, *(one for one in held if self._leases.find(one) is None)))
+            self._leases.renewed(asked_at)
+
+    async def _take(self, wish: TakeLease) -> None:
+        self._is_taking = True
+        heard = partial(self._granted, wish, self._leases.clock(), self._inodes.asking())
+        call = await _answer(partial(self._client.tell, wish, 0), heard)
+        if call.failure is not None:
+            log.debug("no lease was granted: %s", call.failure)
+            self._refused_until = self._leases.clock() + _REFUSED_S
+
+    def _granted(self, wish: TakeLease, asked_at: float, asked: Asked, call: Call) -> None:
+        self._is_taking = False
+        if not isinstance(granted := call.reply, Leased):
+            return
+        if wish.writes:
+            self._leases.wishes.lost(set(wish.numbers) - set(granted.numbers), self._leases.clock())
+        if granted.id and self._coherence.exclusive:
+            self._have_returned(granted.id, writes=False)
+        elif granted.id:
+            self._hold(granted, asked_at, asked, writes=wish.writes)
+
+    def _hold(self, granted: Leased, asked_at: float, asked: Asked, *, writes: bool) -> None:
+        cache = self._inodes.cache
+        cache.changes += 1  # what was asked before is told from what is asked from now on
+        lease = Lease(granted.id, writes, granted.numbers, cache.changes, asked_at, granted.first, granted.end)
+        self._forget(self._leases.add(lease, asked_at))
+        cache.put_all(inode for inode in granted.inodes if not cache.is_older(inode.number, asked.changes))
+        if writes and len(granted.inodes) == 1 and granted.inodes[0].is_directory:
+            self._directories.read_names(granted.inodes[0].number, _LISTED_MAX)
+        self._to_return.set()  # from now on there is something to look after
+
+    # Returning
+
+    def _end(self, lease: Lease) -> None:
+        self._forget(self._leases.remove(lease))
+        self._have_returned(lease.id, writes=lease.writes)
+
+    def _forget(self, numbers: list[InodeNumber]) -> None:
+        self._inodes.cache.changes += 1
+        for number in numbers:
+            self._inodes.drop(number)
+            self._names.forget(number, self._inodes.cache.changes)
+            self._flusher.blocks.drop(number)
+        self._foresight.forget_xattrs(set(numbers))
+
+    def _have_returned(self, lease: LeaseId, *, writes: bool) -> None:
+        self._returning.add(lease)
+        self._ended.append((lease, writes))
+        self._to_return.set()
+
+    async def _send_and_return(self, lease: LeaseId) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._say_still_sending)
+            await self._flusher.send_leased(lease)
+            nursery.cancel_scope.cancel()
+        await self._return((lease,))
+
+    async def _say_still_sending(self) -> None:
+        while True:
+            await trio.sleep(_SENDING_S)
+            await _answer(partial(self._client.tell, ReturnLeases(()), 0), lambda _: None)
+
+    async def _return(self, ids: tuple[LeaseId, ...]) -> None:
+        """If it fails, they are recalled when they are in the way, and returned then."""
+        try:
+            await self._client.mutate(ReturnLeases(ids))
+        except DwError as error:
+            log.warning("%d leases could not be returned: %s", len(ids), error)
+        self._returning.difference_update(ids)
+
+
+async def _answer(ask: Callable[[Callable[[Call], None]], None], heard: Callable[[Call], None]) -> Call:
+    """Ask, and return with the call when it is over; `heard` has had it where it arrived."""
+    over, calls = trio.Event(), []
+
+    def then(call: Call) -> None:
+        heard(call)
+        calls.append(call)
+        over.set()
+
+    ask(then)
+    await over.wait()
+    return calls[0]
