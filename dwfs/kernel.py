@@ -5,7 +5,7 @@ until the last of them has returned, for nothing interrupts it.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -45,9 +45,15 @@ class Notices:
 NOTICES: Final = Notices()  # one process is one mount
 
 
-async def drop_attributes(number: InodeNumber) -> None:
-    """The attributes that the kernel keeps are wrong."""
-    await NOTICES.give(partial(_tell, number, lambda inode: pyfuse3.invalidate_inode(inode, attr_only=True)))
+async def drop_attributes(numbers: Sequence[InodeNumber]) -> None:
+    """The attributes that the kernel keeps of these may be wrong, and those in answers that it has not looked at."""
+
+    def tell() -> None:
+        for number in numbers:
+            _tell(number, lambda inode: pyfuse3.invalidate_inode(inode, attr_only=True))
+
+    if numbers:
+        await NOTICES.give(tell)
 
 
 async def drop_pages(number: InodeNumber) -> None:

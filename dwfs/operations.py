@@ -70,7 +70,12 @@ class Operations(pyfuse3.Operations):
     ) -> pyfuse3.EntryAttributes:
         """The inode under a name; a name that is absent is cached as such, by inode number 0."""
         inode = await self._namespace.lookup(InodeNumber(parent_inode), name)
-        return self._absent() if inode is None else self._packed(inode)
+        if inode is None:
+            return self._absent()
+        entry = self._packed(inode)
+        if not self._coherence.exclusive:
+            entry.attr_timeout = self._namespace.found_lifetime(inode.number)
+        return entry
 
     async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
         """The kernel drops inodes."""
@@ -79,7 +84,10 @@ class Operations(pyfuse3.Operations):
     @answering
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Attributes."""
-        return self._packed(await self._namespace.attributes(InodeNumber(inode)))
+        entry = self._packed(await self._namespace.attributes(InodeNumber(inode)))
+        if not self._coherence.exclusive:
+            entry.attr_timeout = self._coherence.leases.lifetime(InodeNumber(inode))
+        return entry
 
     @answering
     async def setattr(

@@ -69,7 +69,7 @@ class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     purpose: Purpose
 
 
-class Forwarded(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class Forwarded(msgspec.Struct, frozen=True, array_like=True):
     """An operation that a follower was asked for; the leader chooses its time."""
 
     session: SessionId

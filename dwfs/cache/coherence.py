@@ -2,7 +2,8 @@
 
 Alone on the volume (exclusive), answers may be cached for CACHE_LIFETIME_S. After a recall nothing is
 cached any more, and the recall is answered once all that was handed out before has expired. Beside others,
-dwfs keeps what its leases cover, and the kernel nothing: so a lease is returned without waiting for it.
+dwfs keeps what its leases cover, and the kernel only attributes: those can be taken from it at any time, a name not
+while its directory is locked by a call that may wait for the mount that waits for us.
 """
 
 from typing import Final

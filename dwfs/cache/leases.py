@@ -33,6 +33,7 @@ from dwfs.cache.wishes import Wishes
 WRITE_IDLE_S: Final = 5.0  # then a write lease is returned: nobody is to wait for a mount that has finished
 IDLE_S: Final = 60.0  # without a use of any: all are
 _RENEWAL_S: Final = LEASE_TERM_S / 2  # before its end
+_SHOWN_S: Final = 0.5  # for so long the kernel may keep attributes, if the term lasts: it counts from a little later
 _LEASES_MAX: Final = 512
 _INODES_MAX: Final = 49_152  # less than the inodes that are cached
 
@@ -64,6 +65,7 @@ class Leases:
         self.wants_renewal = False
         self._held: dict[LeaseId, Lease] = {}  # oldest first
         self._of: dict[InodeNumber, Lease] = {}  # the newest that covers it
+        self._shown: dict[InodeNumber, float] = {}  # of those that are covered: until when the kernel has attributes
         self._until = -math.inf
 
     def __len__(self) -> int:
@@ -118,6 +120,19 @@ class Leases:
         is_known = number in opened
         opened.add(number)
         return is_known
+
+    def lifetime(self, number: InodeNumber) -> float:
+        """For how long the kernel may keep the attributes that it is given now."""
+        now = self.clock()
+        if not self.trusts(number) or now + _SHOWN_S > self._until:
+            return 0.0
+        self._shown[number] = self._until
+        return _SHOWN_S
+
+    def take_shown(self, numbers: list[InodeNumber]) -> list[InodeNumber]:
+        """Those of these whose attributes the kernel may have still."""
+        now = self.clock()
+        return [number for number in numbers if self._shown.pop(number, now) > now]
 
     # What is wished for
 

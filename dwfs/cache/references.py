@@ -50,6 +50,10 @@ class References:
             self._orphans.add(number)
             self._free_if_unheld(number)
 
+    def was_known(self, number: InodeNumber) -> bool:
+        """Whether the kernel had an inode before it was last told of it."""
+        return self._lookups.get(number, 0) > 1
+
     def is_open(self, number: InodeNumber) -> bool:
         """Whether a handle is open."""
         return number in self._opens

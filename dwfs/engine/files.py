@@ -260,7 +260,7 @@ class Files:
         """Who writes to a program may not have been meant to run with its rights."""
         mode = without_privileges(inode.mode)
         await self._inodes.change(SetAttributes(inode.number, mode=stat.S_IMODE(mode)))
-        await drop_attributes(inode.number)
+        await drop_attributes((inode.number,))
 
     async def _drop_capabilities(self, number: InodeNumber) -> None:
         """The kernel looks for them at its first write, and another mount may have given the file some since."""

@@ -3,17 +3,18 @@
 One question about them is under way at a time, and its answer is taken in where it arrives, in its order among the
 others: so a renewal speaks of all that are held, and nothing that came behind a grant is older than it.
 
-A lease ends here at once; then what was written under it is sent, and then the daemon is told, which takes that
-behind the changes of names that were made under it.
+A lease ends here at once. Then the kernel forgets its attributes, what was written under it is sent, and then the
+daemon is told, which takes that behind the changes of names that were made under it.
 """
 
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from time import CLOCK_BOOTTIME, clock_gettime
 from typing import Final
 
+import attrs
 import trio
 
 from dwd.model.errors import DwError
@@ -32,6 +33,7 @@ from dwfs.config import MountOptions
 from dwfs.engine.directories import Directories
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
+from dwfs.kernel import drop_attributes
 
 _LOOK_S: Final = 1.0  # for leases that are not used
 _GATHER_S: Final = 0.01  # between two questions: wishes come in company
@@ -42,6 +44,15 @@ _LISTED_MAX: Final = 4096  # entries of a directory that is read whole when it i
 
 log = logging.getLogger(__name__)
 boot_clock: Final = partial(clock_gettime, CLOCK_BOOTTIME)
+
+
+@attrs.frozen
+class _Ended:
+    """A lease that is to be returned."""
+
+    id: LeaseId
+    writes: bool = False
+    shown: Sequence[InodeNumber] = ()  # whose attributes the kernel may have
 
 
 class Leasing:
@@ -72,7 +83,7 @@ class Leasing:
         self._refused_until = -math.inf
         self._is_taking = False
         self._returning: set[LeaseId] = set()
-        self._ended: list[tuple[LeaseId, bool]] = []  # and whether it was one to write; no task has them yet
+        self._ended: list[_Ended] = []  # no task has them yet
         self._to_ask, self._to_return = trio.Event(), trio.Event()
         self._leases.wake = lambda: self._to_ask.set()  # noqa: PLW0108 - the event is another each time
 
@@ -87,11 +98,11 @@ class Leasing:
                     self._end(lease)
                 self._to_return = trio.Event()
                 ended, self._ended = self._ended, []
-                for written in (one for one, writes in ended if writes):
+                for written in (one for one in ended if one.writes):
                     nursery.start_soon(self._send_and_return, written)
-                read = [one for one, writes in ended if not writes]
+                read = [one for one in ended if not one.writes]
                 for first in range(0, len(read), LEASE_IDS_MAX):
-                    nursery.start_soon(self._return, tuple(read[first : first + LEASE_IDS_MAX]))
+                    nursery.start_soon(self._return, read[first : first + LEASE_IDS_MAX])
 
     def welcomed(self, *, grants: bool) -> None:
         """A connection is up. Leases outlive the last one: the log has them."""
@@ -113,7 +124,7 @@ class Leasing:
                 if lease.writes:
                     self._leases.wishes.lost(lease.named, self._leases.clock())
             elif one not in self._returning and not self._is_taking:  # else its grant may be on its way
-                self._have_returned(one, writes=False)
+                self._have_returned(_Ended(one))
 
     # Asking
 
@@ -171,7 +182,7 @@ class Leasing:
         if wish.writes:
             self._leases.wishes.lost(set(wish.numbers) - set(granted.numbers), self._leases.clock())
         if granted.id and self._coherence.exclusive:
-            self._have_returned(granted.id, writes=False)
+            self._have_returned(_Ended(granted.id))
         elif granted.id:
             self._hold(granted, asked_at, asked, writes=wish.writes)
 
@@ -188,8 +199,9 @@ class Leasing:
     # Returning
 
     def _end(self, lease: Lease) -> None:
-        self._forget(self._leases.remove(lease))
-        self._have_returned(lease.id, writes=lease.writes)
+        numbers = self._leases.remove(lease)
+        self._forget(numbers)
+        self._have_returned(_Ended(lease.id, lease.writes, self._leases.take_shown(numbers)))
 
     def _forget(self, numbers: list[InodeNumber]) -> None:
         self._inodes.cache.changes += 1
@@ -199,25 +211,27 @@ class Leasing:
             self._flusher.blocks.drop(number)
         self._foresight.forget_xattrs(set(numbers))
 
-    def _have_returned(self, lease: LeaseId, *, writes: bool) -> None:
-        self._returning.add(lease)
-        self._ended.append((lease, writes))
+    def _have_returned(self, ended: _Ended) -> None:
+        self._returning.add(ended.id)
+        self._ended.append(ended)
         self._to_return.set()
 
-    async def _send_and_return(self, lease: LeaseId) -> None:
+    async def _send_and_return(self, ended: _Ended) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._say_still_sending)
-            await self._flusher.send_leased(lease)
+            await self._flusher.send_leased(ended.id)
             nursery.cancel_scope.cancel()
-        await self._return((lease,))
+        await self._return((ended,))
 
     async def _say_still_sending(self) -> None:
         while True:
             await trio.sleep(_SENDING_S)
             await _answer(partial(self._client.tell, ReturnLeases(()), 0), lambda _: None)
 
-    async def _return(self, ids: tuple[LeaseId, ...]) -> None:
+    async def _return(self, ended: Sequence[_Ended]) -> None:
         """If it fails, they are recalled when they are in the way, and returned then."""
+        await drop_attributes([number for one in ended for number in one.shown])
+        ids = tuple(one.id for one in ended)
         try:
             await self._client.mutate(ReturnLeases(ids))
         except DwError as error:

@@ -89,6 +89,13 @@ class Namespace:
         """An inode as applications see it."""
         return await self._inodes.get_shown(number)
 
+    def found_lifetime(self, number: InodeNumber) -> float:
+        """How long the kernel may keep the attributes of what a lookup has just found, by a lease.
+
+        Not those of an inode that is new to it: until it has looked at the answer, they could not be taken from it.
+        """
+        return self._coherence.leases.lifetime(number) if self._references.was_known(number) else 0.0
+
     async def make(self, node: MakeNode) -> Inode:
         """Create something under a free name."""
         _check_name(node.name)

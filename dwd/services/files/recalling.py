@@ -220,10 +220,13 @@ class Recalling:
     def _revoke(self, recalls: dict[LeaseId, _Recall]) -> None:
         table = leases.table(self._metadata.state)
         records = [table.by_id[lease] for lease in recalls if lease in table.recalled]
-        over = [record.id for record in records if self._is_over(record, recalls[record.id])]
-        for lease in self._propose(RevokeLeases, over):
-            what = "; what it has not sent under it is lost" if table.by_id[lease].writes else ""
-            log.warning("the mount %s does not return lease %d: it is revoked%s", self._holder_of({lease}), lease, what)
+        over = [one for one in records if self._is_over(one, recalls[one.id]) and one.id not in self._proposed]
+        for one in over:
+            what = "; what it has not sent under it is lost" if one.writes else ""
+            log.warning(
+                "the mount %s does not return lease %d: it is revoked%s", self._holder_of({one.id}), one.id, what
+            )
+        self._propose(RevokeLeases, [one.id for one in over])
         self._metadata.pump()
 
     def _is_over(self, record: LeaseRecord, recall: _Recall) -> bool:

@@ -11,7 +11,7 @@ from dwd.model.ids import BrickId
 from dwd.model.shown import shown_text
 from dwd.model.topology import Level
 from dwd.model.units import NS_PER_S
-from dwd.namespace import keys
+from dwd.namespace import keys, leases
 from dwd.namespace.region_rows import has_copy_abroad
 from dwd.placement.mirrors import MirrorCount
 from dwd.ports import DurableStore
@@ -222,6 +222,8 @@ class Administration:
             "space": self.space.room(),
         }
         values: dict[str, int | float] = {
+            "leases.held": len(leases.table(self.metadata.state).by_id),
+            "leases.recalls": self.mounts.recalls,
             "orphans.waiting": len(self.orphans),
             "orphans.reaped": self.reaper.reaped,
             "garbage.segments_removed": self.garbage.segments_removed,

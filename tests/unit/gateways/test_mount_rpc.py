@@ -21,6 +21,7 @@ from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX, READ_BYTES_MAX
 from dwd.model.units import MIB
 from dwd.namespace.commands import RemoveXattr
+from dwd.namespace.state import State
 from dwd.services.files.mounts import Mount, Mounts
 from dwd.services.files.orphans import Orphanage
 from dwd.services.files.reading import FileReader
@@ -32,6 +33,7 @@ from dwd.services.regions.region_forwarding import Forwarding
 from dwd.services.regions.region_levels import Levels
 from dwd.services.watch.tracing import Tracing
 from dwd.wire import messages as wire
+from tests.unit.namespace.volume import Volume
 
 SESSION = SessionId(bytes(16))
 HELLO = wire.Hello(wire.PROTOCOL_VERSION, SESSION, "/mnt", RequestNumber(1), ())
@@ -59,7 +61,7 @@ class Services:
     is_behind: bool = False
     caught_up: trio.Event = attrs.Factory(trio.Event)
     changes: int = 0
-    state: None = None
+    state: State = attrs.Factory(lambda: Volume().state)
 
     def level(self, _: InodeNumber) -> ReadLevel:
         """Everything is to be fresh."""
@@ -98,6 +100,11 @@ class Services:
         return False
 
     is_far = is_sent
+
+    @property
+    def recalling(self) -> "Services":
+        """No lease is in the way."""
+        return self
 
     def pump(self) -> None:
         """Nothing is logged."""

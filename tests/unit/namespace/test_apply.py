@@ -11,10 +11,10 @@ from dwd.model.authority import RotationStage
 from dwd.model.checks import InvariantViolated
 from dwd.model.cluster import NodeStanding, ReadLevel
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import ROOT, BrickId, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
+from dwd.model.ids import ROOT, BrickId, InodeNumber, LeaseId, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
-from dwd.namespace import tree
+from dwd.namespace import leases, tree
 from dwd.namespace.apply import apply
 from dwd.namespace.commands import (
     AdvanceRotation,
@@ -55,6 +55,7 @@ from dwd.namespace.commands import (
     decode_command,
     encode_command,
 )
+from dwd.namespace.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.namespace.records import ConversionState
 from dwd.namespace.state import State
@@ -83,6 +84,7 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
     word, secret = draw.choice("abcde"), draw.choice([b"1", b"2", b"3"]) * 32
     authority = volume.state.authority()
     seen = LogIndex(0 if authority is None or draw.random() < 0.2 else authority.changed)
+    held = (*leases.table(volume.state).by_id, LeaseId(1))[: draw.randint(0, 2)]
     choices: list[Operation] = [
         MakeNode(parent, name, volume.next_number, draw.choice([FILE, DIRECTORY, 0o120777, 0]), 1, 2, 3, b""),
         MakeNode(parent, name, volume.next_number, draw.choice([FILE, DIRECTORY]), 1, 2),
@@ -118,6 +120,8 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         AdvanceRotation(draw.choice(list(RotationStage)), seen),
         TakeNumbers(volume.next_number, draw.randint(1, 9)),
         LeaveWhiteout(parent, name, other, new, draw.random() < 0.7, volume.next_number, 1, 2),
+        TakeLease((number, parent), draw.random() < 0.5, draw.choice([0, 0, 5]), volume.next_number),
+        *(command(held) for command in (ReturnLeases, RecallLeases, RevokeLeases)),
         *region_operations(volume, draw),
     ]
     assert {type(c) for c in choices} == set(get_args(Operation))

@@ -58,6 +58,7 @@ from dwd.namespace.commands import (
     decode_command,
     encode_command,
 )
+from dwd.namespace.lease_commands import OfLeases
 from dwd.namespace.outbox import OUTBOX, OutboxRecord
 from dwd.namespace.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.namespace.records import (
@@ -116,8 +117,7 @@ SEGMENT = Segment(
 RS, COPIES = Protection(4, 2), Protection(1, 2)
 LENT = SessionRecord(LogIndex(9), "/mnt", 5, RequestNumber(4), next_number=FILE, numbers_end=LARGE)
 FALLBACK = replace(SEGMENT, protection=COPIES, wanted=RS)
-HASH, KEY = bytes(range(32)), bytes(range(32, 64))
-GROUP = bytes(range(16))
+HASH, KEY, GROUP = bytes(range(32)), bytes(range(32, 64)), bytes(range(16))
 REGION = PutRegion(
     RegionId(2),
     "west",
@@ -331,7 +331,7 @@ def pinned(name: str) -> dict[str, bytes]:
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
     golden = pinned("commands_v1.11.txt")
-    assert {type(o) for o in OPERATIONS} == set(get_args(Operation))
+    assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:
         raw = golden[type(operation).__name__]

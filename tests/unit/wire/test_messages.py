@@ -12,11 +12,12 @@ from msgspec.structs import replace
 
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest
-from dwd.model.ids import Epoch, InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
+from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.trace import Span
 from dwd.namespace.commands import FileData, MakeNode, Rename
+from dwd.namespace.lease_commands import ReturnLeases, TakeLease
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import Listed
 from dwd.namespace.whiteouts import LeaveWhiteout
@@ -58,6 +59,10 @@ REQUESTS.append(
 )
 WHITEOUT: Final = LeaveWhiteout(NUMBER, b"a", NUMBER, b"b", True, InodeNumber(0), 1000, 1001)
 REQUESTS.append(wire.Mutate(RequestNumber(8), RequestNumber(7), WHITEOUT))
+REQUESTS_OF_1_10: Final = len(REQUESTS)
+REQUESTS.append(wire.Renew())
+REQUESTS.append(wire.Mutate(RequestNumber(9), RequestNumber(8), TakeLease((NUMBER,), writes=True, count=16)))
+REQUESTS.append(wire.Mutate(RequestNumber(10), RequestNumber(9), ReturnLeases((LeaseId(300),))))
 CONTEXT: Final = b"t" * 16 + b"s" * 8
 ANSWERS: list[wire.Reply | wire.Push] = [
     wire.Welcome(
@@ -73,6 +78,7 @@ ANSWERS: list[wire.Reply | wire.Push] = [
         lends=True,
         seed=1 << 60,
         leaves_whiteouts=True,
+        leases=True,
     ),
     wire.Found(INODE),
     wire.Found(None),
@@ -90,6 +96,9 @@ ANSWERS: list[wire.Reply | wire.Push] = [
 ]
 ANSWERS_OF_1_8: Final = len(ANSWERS)
 ANSWERS.append(wire.Granted())
+ANSWERS.append(wire.Leased(LeaseId(300), (NUMBER,), (INODE,), InodeNumber(20), InodeNumber(36)))
+ANSWERS.append(wire.Standing((LeaseId(300),), (LeaseId(301),)))
+ANSWERS.append(wire.LeasesRecalled((LeaseId(301),)))
 
 
 def test_every_message_has_an_example() -> None:
@@ -116,7 +125,7 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/FORMATS.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.10.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.11.txt").read_text().splitlines()
 
 
 def test_what_was_said_before_there_were_realms() -> None:
@@ -144,7 +153,7 @@ def test_what_was_said_before_numbers_were_lent() -> None:
 def _as_before(message: object) -> object:
     match message:
         case wire.Welcome():
-            return replace(message, lends=False, seed=None, leaves_whiteouts=False)
+            return replace(message, lends=False, seed=None, leaves_whiteouts=False, leases=False)
         case wire.Measured():
             return replace(message, figures=wire.MountFigures(1, 2, 3, 4, 5, 0.5, 6))
         case _:
@@ -183,11 +192,19 @@ def test_what_was_said_before_the_volume_was_granted() -> None:
 def test_what_was_said_before_there_were_whiteouts() -> None:
     """A daemon of then is not asked for one; all else is said as it was."""
     before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (9, 10))
-    kept = [line for line in now if wire.encode_message(REQUESTS[-1]).hex() not in line]
+    kept = [line for line in now if wire.encode_message(REQUESTS[REQUESTS_OF_1_10 - 1]).hex() not in line]
     ((old, new),) = ((old.split()[1], new.split()[1]) for old, new in zip(before, kept, strict=True) if old != new)
     welcome = wire.decode_answer(bytes.fromhex(new))
     assert isinstance(welcome, wire.Welcome)
     assert wire.decode_answer(bytes.fromhex(old)) == replace(welcome, leaves_whiteouts=False)
+
+
+def test_what_was_said_before_there_were_leases() -> None:
+    """A daemon of then is not asked for one; all else is said as it was."""
+    before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (10, 11))
+    (old,) = set(before) - set(now)
+    assert isinstance(ANSWERS[0], wire.Welcome)
+    assert wire.decode_answer(bytes.fromhex(old.split()[1])) == replace(ANSWERS[0], leases=False)
 
 
 def test_a_request_in_an_envelope() -> None:
@@ -288,7 +305,7 @@ VALUES = st.recursive(
 )
 
 
-@given(st.sampled_from([*range(1, 15), *range(32, 43), 64, 65]), st.lists(VALUES, max_size=6))
+@given(st.sampled_from([*range(1, 19), *range(32, 45), *range(64, 68)]), st.lists(VALUES, max_size=6))
 def test_any_fields(tag: int, fields: list[object]) -> None:
     """A true tag with fields of any type and number is a message or a BadRequest."""
     decodes_or_refuses(msgspec.msgpack.encode([tag, *fields]))

@@ -142,7 +142,9 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v6.2.txt").read_text().splitlines()
+    unstamped, _ = sorted(set((GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines()) - set(said))  # and traced
+    assert wire.decode_peer_request(bytes.fromhex(unstamped.removeprefix("Forward "))) == REQUESTS[0]
     before = (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
     (grown,) = set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) - set(before)
     assert wire.decode_peer_reply(bytes.fromhex(grown.removeprefix("SyncAnswer "))) in REPLIES

@@ -198,11 +198,11 @@ async def test_writing_takes_setuid_away(
     world: World, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """From the daemon's inode, and from what the kernel keeps of it."""
-    told = []
+    told: list[int] = []
 
-    async def drop_attributes(number: int) -> None:
+    async def drop_attributes(numbers: tuple[int, ...]) -> None:
         await trio.lowlevel.checkpoint()
-        told.append(number)
+        told.extend(numbers)
 
     monkeypatch.setattr("dwfs.engine.files.drop_attributes", drop_attributes)
     made, fh = await world.open()

@@ -328,3 +328,24 @@ async def test_a_decision_that_counted_in_time_is_no_refusal(autojump_clock: tri
         plant.group.applied_term = Term(4)
         await trio.sleep(1)
     assert plant.outcomes == [Done(value=9)]
+
+
+async def test_what_a_mount_has_answered_itself_keeps_its_order(autojump_clock: trio.testing.MockClock) -> None:
+    """None leaves while an earlier message may be lost, and what is sent again begins with the first that is open."""
+    plant = Plant()
+    first, second, third = (msgspec.structs.replace(_asked(number), stamp=9) for number in (1, 2, 3))
+    async with _running(plant):
+        for asked in (first, second):
+            plant.router.submit(asked, plant.outcomes.append)
+        plant.router.pump()
+        plant.router.submit(third, plant.outcomes.append)
+        other = plant.ask(4)
+        plant.apply(other)
+        plant.wire.answers[0](Unreachable("the link has failed"))
+        await trio.sleep(1)
+        plant.apply(first)
+        plant.group.term = Term(2)
+        await trio.sleep(1)
+        plant.apply(second)
+        await trio.sleep(0.001)
+    assert [sent for _, sent in plant.wire.sent] == [[first, second], [other], [first, second], [second], [third]]
