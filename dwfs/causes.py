@@ -89,7 +89,7 @@ def _node(facts: Facts) -> Said:
 def _recall(facts: Facts) -> Said:
     waited = _longest(facts, "recall")
     text = f"the right to cache had to be taken back from {shown_text(waited.subject)}{waited}"
-    return text, "leave a second mount mounted instead of mounting it again and again, or work through one"
+    return text, "let each mount work in directories of its own, and leave a second one mounted; see that it answers"
 
 
 def _buffer(facts: Facts) -> Said:
