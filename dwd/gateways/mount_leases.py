@@ -1,10 +1,13 @@
 """A mount's requests beside leases: which a query waits for, what is granted, and the order of what was foreseen."""
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
+from dwd.gateways.mount_services import MountServices
+from dwd.model.errors import Overloaded
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId, SessionId
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.namespace import leases, queries
@@ -12,6 +15,7 @@ from dwd.namespace.records import LeaseStanding
 from dwd.namespace.state import State
 from dwd.wire import messages as wire
 
+_BARRED_MAX: Final = 256  # refuse; a mount has at most 100 requests of the kernel in hand
 _NONE: Final = wire.Leased(NO_LEASE, (), ())
 
 
@@ -51,6 +55,38 @@ def standing(state: State, session: SessionId) -> wire.Standing:
     return wire.Standing(held, tuple(record.id for record in own if record.standing is not LeaseStanding.HELD))
 
 
+class Barred:
+    """The queries of one connection that wait for leases of others.
+
+    They are not in its hand meanwhile, for the holders may wait for what comes behind them; each is taken up again
+    when the connection has room for it.
+    """
+
+    def __init__(self, services: MountServices, *, is_full: Callable[[], bool], is_over: Callable[[], bool]) -> None:
+        self._services = services
+        self._is_full = is_full
+        self._is_over = is_over
+        self._count = 0
+
+    def add(self, session: SessionId, query: wire.Request, answer: Callable[[], None]) -> None:
+        """Call `answer` when nothing is in the way. Raises Overloaded."""
+
+        def obstacles() -> set[LeaseId]:
+            return set() if self._is_over() else in_the_way(self._services.metadata.state, session, query)
+
+        def go_on() -> None:
+            if self._is_full() and not self._is_over():
+                raise Overloaded("its connection has too much in hand")
+            self._count -= 1
+            if not self._is_over():
+                answer()
+
+        if self._count >= _BARRED_MAX:
+            raise Overloaded(f"{self._count} requests of this mount wait for leases of others; try again later")
+        self._services.mounts.recalling.when_clear(obstacles, go_on)
+        self._count += 1
+
+
 class Foreseen:
     """The changes of one connection that its mount has answered itself: whatever else it asks comes behind them."""
 
@@ -59,10 +95,9 @@ class Foreseen:
         self._ended = 0
         self._behind: deque[tuple[int, trio.Event]] = deque()  # bounded by the connection, as all that is slow
 
-    @property
-    def are_under_way(self) -> bool:
-        """Whether one has no outcome yet."""
-        return self._ended < self._submitted
+    def go_before(self, request: wire.Request) -> bool:
+        """Whether a request has to wait for some; among themselves they keep their order by convoys."""
+        return self._ended < self._submitted and not (isinstance(request, wire.Mutate) and request.stamp)
 
     def submitted(self) -> None:
         """There is one more."""

@@ -16,7 +16,7 @@ from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.codec.memory import Buffer
 from dwd.gateways.attending import attend
 from dwd.gateways.channel import Channel
-from dwd.gateways.mount_leases import Foreseen, granted, in_the_way, standing
+from dwd.gateways.mount_leases import Barred, Foreseen, granted, in_the_way, standing
 from dwd.gateways.mount_queries import answer_to, brings, changed, changes, level_of
 from dwd.gateways.mount_services import MountServices
 from dwd.gateways.places import Place, Places
@@ -66,6 +66,7 @@ class MountConnection:
         self._changes = False  # this turn has brought something for the log
         self._submitted = False  # and that is not applied yet
         self._foreseen = Foreseen()
+        self._barred = Barred(services, is_full=lambda: self._is_full, is_over=lambda: self._nursery is None)
         self._slow = 0
         self._held_bytes = 0
         self._eased = trio.Event()  # replaced each time that less is in hand
@@ -175,11 +176,10 @@ class MountConnection:
             return False
         if self._traces.is_on:
             self._traces.came(frame.correlation, request, context)
-        is_fresh = self._services.freshness.is_given  # then the log is here, too, and keeps the order by itself
-        if self._foreseen.are_under_way and not (is_fresh or (isinstance(request, wire.Mutate) and request.stamp)):
+        if self._foreseen.go_before(request) and not self._services.metadata.keeps_order:
             self._start(frame, self._behind(self._foreseen.all_ended(), frame, request, mount), frame.payload_length)
         else:
-            self._perform(frame, request, mount, is_fresh=is_fresh)
+            self._perform(frame, request, mount, is_fresh=self._services.freshness.is_given)
         return True
 
     def _perform(self, frame: Frame, request: wire.Request, mount: Mount, *, is_fresh: bool) -> None:
@@ -198,16 +198,6 @@ class MountConnection:
         finally:
             if traced is not None:
                 self._traces.leave(traced)
-
-    def _when_clear(self, frame: Frame, request: wire.Request, mount: Mount) -> None:
-        """Wait for leases of others. It is not in hand meanwhile: their holders may wait for what comes behind it."""
-
-        def go_on() -> None:
-            if self._nursery is not None:
-                self._perform(frame, request, mount, is_fresh=True)
-
-        obstacles = partial(in_the_way, self._services.metadata.state, mount.session, request)
-        self._services.mounts.recalling.when_clear(obstacles, go_on)
 
     async def _behind(self, ended: trio.Event, frame: Frame, request: wire.Request, mount: Mount) -> None:
         await ended.wait()
@@ -263,7 +253,7 @@ class MountConnection:
             self._submitted = False
             services.metadata.pump()  # whoever asks sees what it has sent before, also if one read brought both
         if in_the_way(state, mount.session, request):
-            self._when_clear(frame, request, mount)
+            self._barred.add(mount.session, request, partial(self._perform, frame, request, mount, is_fresh=True))
             return
         match request:
             case wire.Mutate():
@@ -313,7 +303,7 @@ class MountConnection:
         if isinstance(request.operation, LeaveWhiteout) and not self._services.mounts.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "a cluster leaves no whiteouts")
         if isinstance(request.operation, TakeLease) and not self._services.mounts.grants_leases:
-            raise NamespaceRefusal(errno.EOPNOTSUPP, "no leases among regions, or beside a node of an older version")
+            raise NamespaceRefusal(errno.EOPNOTSUPP, "no leases are granted now")
         if self._services.forwarding.is_sent(request.operation):
             self._start(frame, self._change_there(request, mount))
             return

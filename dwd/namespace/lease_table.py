@@ -38,9 +38,16 @@ class LeaseTable:
         return len(self._writing) > (session in self._writing)
 
     def put(self, record: LeaseRecord) -> None:
-        """Keep a lease, or how it stands now."""
-        self.remove(record.id)
+        """Keep a lease, or how it stands now: whose it is and what it covers never change."""
+        if record.id not in self.by_id:
+            self._index(record)
         self.by_id[record.id] = record
+        if record.standing is LeaseStanding.RECALLED:
+            self.recalled.add(record.id)
+        else:
+            self.recalled.discard(record.id)
+
+    def _index(self, record: LeaseRecord) -> None:
         self.named += len(record.numbers)
         for number in record.numbers:
             self._naming[number] = (*self._naming.get(number, ()), record.id)
@@ -48,8 +55,6 @@ class LeaseTable:
             insort(self._ranges, (record.first, record.id))
         if record.writes:
             self._writing[record.session] += 1
-        if record.standing is LeaseStanding.RECALLED:
-            self.recalled.add(record.id)
 
     def remove(self, lease: LeaseId) -> None:
         """Forget a lease, if it is there."""

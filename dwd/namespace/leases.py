@@ -37,6 +37,7 @@ from dwd.namespace.records import LeaseRecord, LeaseStanding
 from dwd.namespace.state import State
 from dwd.namespace.whiteouts import LeaveWhiteout
 
+_OWN_MAX: Final = 4  # leases of one session on one inode; every change of it looks at all that there are
 LEASED: Final = Refused(errno.EWOULDBLOCK)  # not yet: it is not kept, so the same request may be logged again
 FENCED: Final = Refused(errno.EIO)  # it was done or held back under a lease that is lost
 
@@ -102,10 +103,13 @@ def hindrance(state: State, command: Command) -> Refused | None:
     return None
 
 
-def lends(state: State, number: InodeNumber) -> bool:
-    """Whether the session in hand may make something under this number, by a lease."""
+def use_number(state: State, number: InodeNumber) -> bool:
+    """The session in hand makes something under a number; False: no lease of its own has that left."""
     lender = table(state).lender(number)
-    return lender is not None and lender.session == state.session and state.find_inode(number) is None
+    if lender is None or lender.session != state.session or number < lender.next_number:
+        return False
+    _put(state, replace(lender, next_number=InodeNumber(number + 1)))
+    return True
 
 
 def end_those_of(state: State, session: SessionId) -> None:
@@ -154,19 +158,20 @@ def _take(state: State, op: TakeLease) -> Done:
     if op.count:
         invariant(op.first >= state.volume.next_number, "N1", op.first)
         state.volume.next_number = end = InodeNumber(op.first + op.count)
-        record = replace(record, first=op.first, end=end)
+        record = replace(record, first=op.first, end=end, next_number=op.first)
     _put(state, record)
     return Done(value=record.id)
 
 
 def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
     """Nor is it while somebody waits for it, or while the one who asks is fenced from it."""
-    return state.find_inode(number) is not None and not any(
-        _bars(one, state.session, to_write=to_write)
-        or one.standing is LeaseStanding.RECALLED
-        or (one.standing is LeaseStanding.REVOKED and one.session == state.session)
-        for one in table(state).covering(number)
-    )
+    covering = table(state).covering(number)
+    own = [one for one in covering if one.session == state.session]
+    if len(own) >= _OWN_MAX or any(one.standing is LeaseStanding.REVOKED for one in own):
+        return False
+    if any(one.standing is LeaseStanding.RECALLED or _bars(one, state.session, to_write=to_write) for one in covering):
+        return False
+    return state.find_inode(number) is not None
 
 
 def _put(state: State, record: LeaseRecord) -> None:

@@ -135,6 +135,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
     numbers: tuple[InodeNumber, ...]
     first: InodeNumber = InodeNumber(0)  # of the numbers that were lent with it
     end: InodeNumber = InodeNumber(0)  # behind the last of them; 0: none were
+    next_number: InodeNumber = InodeNumber(0)  # the first of them that is not used
 
 
 class EpochRecord(msgspec.Struct, frozen=True, array_like=True):

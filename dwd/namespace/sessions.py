@@ -82,7 +82,7 @@ def take_numbers(state: State, op: TakeNumbers) -> Done:
 
 def use_number(state: State, number: InodeNumber) -> None:
     """The session makes something under a number that it was lent; one that it was not, or has used, is refused."""
-    if leases.lends(state, number):
+    if leases.use_number(state, number):
         return
     record = find_session(state, state.session)
     if record is None or not record.next_number <= number < record.numbers_end:

@@ -40,7 +40,7 @@ def check_peer_request(request: PeerRequest) -> None:
         return
     for one in request.operations:
         _check_session(one.operation.session if isinstance(one.operation, OpenSession) else one.session)
-        _check_numbers((one.request, one.answered, abs(one.stamp)))
+        _check_numbers((one.request, one.answered, max(one.stamp, ~one.stamp)))  # a time may be before 1970
         _check_operation(one.operation)
 
 

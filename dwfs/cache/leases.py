@@ -89,6 +89,11 @@ class Leases:
         """Whether it is a write lease that covers an inode."""
         return number in self._of and self._of[number].writes
 
+    def is_unseen(self, number: InodeNumber) -> bool:
+        """Whether an inode was made under a lease that is still held: no other mount knows of it."""
+        lease = self._of.get(number)
+        return lease is not None and bool(lease.made) and lease.made[0] <= number < lease.next_number
+
     def trusts(self, number: InodeNumber) -> bool:
         """Whether nobody has changed an inode unknown to this mount."""
         lease = self._of.get(number)

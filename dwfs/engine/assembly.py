@@ -66,7 +66,7 @@ def assemble(
     names, handles, dirty = NameCache(), Handles(), Dirty()
     inodes = Inodes(client, coherence, dirty)
     flusher = Flusher(client, dirty, inodes, handles, patience)
-    orphans = Orphans(client, references, dirty, inodes, flusher.blocks)
+    orphans = Orphans(client, coherence, references, dirty, inodes, flusher.blocks)
     feeder = Feeder(client, coherence, inodes, dirty, handles, feed_pages)
     foresight = Foresight(inodes.cache, names)
     common = _Common(client=client, coherence=coherence, inodes=inodes)

@@ -256,7 +256,7 @@ class Flusher:
     async def _send_file(self, file: DirtyFile, *, durable: bool) -> bool:
         """Send what the file has; whether that made everything before it durable."""
         await self._landed(list(file.flights))
-        fly = self._fly_durably if durable else self._fly
+        fly = partial(self._fly, durable=durable)
         flights: list[Flight] = []
         while len(file.waiting) or file.mtime_waits:
             flight = self._dirty.plan_file(file)
@@ -286,17 +286,13 @@ class Flusher:
         finally:
             self._slots.release()
 
-    async def _fly(self, flight: Flight) -> None:
-        async with self._slots:
-            await self._store(flight, durable=False)
-
-    async def _fly_durably(self, flight: Flight) -> None:
-        """Somebody waits for it: what is small needs no slot."""
-        if flight.bytes <= INLINE_BYTES_MAX:
-            await self._store(flight, durable=True)
+    async def _fly(self, flight: Flight, *, durable: bool) -> None:
+        """Somebody waits for it. A small fsync needs no slot, nor what was written under a lease: see send_leased()."""
+        if (durable and flight.bytes <= INLINE_BYTES_MAX) or flight.cargo[0].file.lease:
+            await self._store(flight, durable=durable)
             return
         async with self._slots:
-            await self._store(flight, durable=True)
+            await self._store(flight, durable=durable)
 
     async def _store(self, flight: Flight, *, durable: bool, begun: tuple[Call, Asked] | None = None) -> None:
         """Send a flight until it lands, or is given up. `begun`: a call that has it already, and when it was made."""

@@ -38,7 +38,7 @@ from dwfs.kernel import drop_attributes
 _LOOK_S: Final = 1.0  # for leases that are not used
 _GATHER_S: Final = 0.01  # between two questions: wishes come in company
 _FAILED_S: Final = 0.5  # behind one that failed
-_REFUSED_S: Final = 10.0  # behind one that was refused: there are regions, or older nodes
+_REFUSED_S: Final = 2.0  # behind one that was refused: there are regions or older nodes, or a mount is awaited
 _SENDING_S: Final = 2.0  # so often the daemon hears that a lease is still being returned
 _LISTED_MAX: Final = 4096  # entries of a directory that is read whole when it is leased to be written
 

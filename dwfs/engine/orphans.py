@@ -9,6 +9,7 @@ from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.wire.messages import Release
 from dwfs.cache.blocks import BlockCache
+from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
 from dwfs.cache.references import References
 from dwfs.client import Client
@@ -23,9 +24,16 @@ class Orphans:
     """What the kernel and the handles let go of."""
 
     def __init__(
-        self, client: Client, references: References, dirty: Dirty, inodes: Inodes, blocks: BlockCache
+        self,
+        client: Client,
+        coherence: Coherence,
+        references: References,
+        dirty: Dirty,
+        inodes: Inodes,
+        blocks: BlockCache,
     ) -> None:
         self._client = client
+        self._coherence = coherence
         self._references = references
         self._dirty = dirty
         self._inodes = inodes
@@ -47,7 +55,7 @@ class Orphans:
             self._inodes.drop(number)
             self._blocks.drop(number)
             if not self._references.is_open(number):
-                self._dirty.forget(number)
+                self._forget_bytes(number)
             self._references.orphaned((number,))
         self._look()
 
@@ -61,9 +69,15 @@ class Orphans:
         """A handle was closed."""
         self._references.closed(number)
         if self._references.is_orphan(number) and not self._references.is_open(number):
-            self._dirty.forget(number)
+            self._forget_bytes(number)
             self._blocks.drop(number)
         self._look()
+
+    def _forget_bytes(self, number: InodeNumber) -> None:
+        """Not those that a lease has kept back at close, of a file that another mount may have open."""
+        file, coherence = self._dirty.get(number), self._coherence
+        if file is not None and (not file.lease or coherence.exclusive or coherence.leases.is_unseen(number)):
+            self._dirty.forget(number)
 
     def _look(self) -> None:
         if self._references.free_count():

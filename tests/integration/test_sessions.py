@@ -1,5 +1,6 @@
 """Sessions: who is exclusive, who is recalled, and that a retry happens once."""
 
+import threading
 import time
 
 import msgspec
@@ -8,6 +9,7 @@ import pytest
 from dwd.model.errors import BadRequest, VolumeMismatch
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber
 from dwd.namespace.commands import FileData, TakeNumbers, Unlink
+from dwd.namespace.lease_commands import ReturnLeases, TakeLease
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
     Acknowledged,
@@ -17,6 +19,8 @@ from dwd.wire.messages import (
     Goodbye,
     Granted,
     Hello,
+    Leased,
+    LeasesRecalled,
     Lookup,
     Mutate,
     Orphaned,
@@ -341,3 +345,40 @@ def test_others_hear_of_an_orphan(daemon: Daemon) -> None:
     assert second.read(inode.number, 0, 100) == b"still here"
     second.release(inode.number)
     wait_until(lambda: first.inode(inode.number) is None)
+
+
+def test_no_lease_is_granted_while_a_mount_of_before_the_start_is_awaited(daemon: Daemon) -> None:
+    """It may have been exclusive, and bring changes that it has answered."""
+    first = daemon.client()
+    daemon.kill()
+    daemon.start()
+    second = daemon.client()
+
+    def take() -> object:
+        wish = Mutate(second.number(), second.answered(), TakeLease((ROOT,), writes=False))
+        return second.answer_to(second.send(wish)).reply
+
+    assert isinstance(take(), Failed)
+    hello = threading.Thread(target=first.reconnect)
+    hello.start()
+    assert second.wait_for_push() == Recall()
+    assert isinstance(take(), Failed)
+    second.call(Recalled())
+    hello.join()
+    wait_until(lambda: isinstance(take(), Leased))
+
+
+def test_queries_that_wait_for_a_lease_are_bounded(daemon: Daemon) -> None:
+    """For each connection, so that one cannot take the places of all; the others are answered when it is returned."""
+    holder, other = daemon.client(), daemon.connect()
+    hello = other.send_hello()
+    holder.wait_for_push()
+    holder.call(Recalled())
+    other.answer_to(hello)
+    lease = holder.call(Mutate(holder.number(), holder.answered(), TakeLease((ROOT,), writes=True))).reply
+    assert isinstance(lease, Leased)
+    *waiting, last = other.send_many([Lookup(ROOT, b"a")] * 257)
+    assert isinstance(other.answer_to(last).reply, Failed)
+    assert holder.wait_for_push() == LeasesRecalled((lease.id,))
+    holder.call(Mutate(holder.number(), holder.answered(), ReturnLeases((lease.id,))))
+    assert {other.answer_to(one).reply for one in waiting} == {Found(None)}

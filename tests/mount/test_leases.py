@@ -127,6 +127,24 @@ def test_what_is_cached_is_never_old(shared: Volume, folders: tuple[Path, Path],
         assert before != look() == _looked_at(there, theirs.fileno())
 
 
+def test_what_was_closed_and_then_removed_is_there_for_who_has_it_open(
+    shared: Volume, folders: tuple[Path, Path]
+) -> None:
+    """Alone on a volume such bytes would never be sent."""
+    here, there = folders
+    (there / "file").write_bytes(b"old")
+    with (there / "file").open("rb", buffering=0) as held:
+        until_leased(shared.daemon(), partial(_overwrite, here / "file", b"new"))
+        _overwrite(here / "file", b"end")
+        (here / "file").unlink()
+        assert held.read() == b"end"
+
+
+def _overwrite(path: Path, content: bytes) -> None:
+    with path.open("r+b") as file:
+        file.write(content)
+
+
 def test_who_work_apart_recall_nothing(shared: Volume, folders: tuple[Path, Path]) -> None:
     """Each in a directory of its own."""
     own = [folder / f"own{number}" for number, folder in enumerate(folders)]

@@ -5,6 +5,7 @@ from typing import Final
 from tests.simulation.mutation import Edit, Mutation
 
 _FILES: Final = "dwfs/engine/files.py"
+_INODES: Final = "dwfs/engine/inodes.py"
 _NAMESPACE: Final = "dwfs/engine/namespace.py"
 _ATTRIBUTES: Final = "dwd/namespace/attributes.py"
 _TREE: Final = "dwd/namespace/tree.py"
@@ -69,9 +70,12 @@ ALL: Final = (
         "        await self._flusher.flush_file(handle.number, durable=True)\n", "",
     ),
     _bug("what is dirty is not laid over what is stored", _CACHE, _FILES, "        file.overlay(target, offset)\n", ""),
-    _bug(
-        "inodes are remembered on a shared volume", _CACHE, "dwfs/engine/inodes.py",
-        "if not self._coherence.exclusive:", "if False:",
+    Mutation(
+        "inodes are remembered on a shared volume", _CACHE,
+        (
+            Edit(_INODES, "        coherence = self._coherence\n", "        return self.cache.put_all(inodes)\n"),
+            Edit(_INODES, " if self._coherence.trusts(number) else None", ""),
+        ),
     ),
     _bug(
         "a directory of which one name is not known is taken for whole", _CACHE, "dwfs/cache/names.py",
@@ -87,7 +91,7 @@ ALL: Final = (
     ),
     _bug(
         "an inode number is used twice", _CACHE, "dwfs/engine/ahead.py",
-        "            self._next_number += 1\n", "            pass\n",
+        "        self._next_number += done is not None\n", "",
     ),
     _bug(
         "the bytes of an orphan are dropped while it is open", _CACHE, "dwfs/engine/orphans.py",

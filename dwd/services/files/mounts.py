@@ -10,6 +10,7 @@ In a cluster a session hangs on the node that its mount talks to, and that node 
 there is another node, for it may have mounts of its own.
 """
 
+import math
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
@@ -41,6 +42,7 @@ _GRACE_S = 60.0  # a mount reconnects within its own bound, 30 s by default
 _RECALL_S_MAX = 20.0  # the mount's cache lifetime, and time to send what is dirty
 _ORPHANS_MAX = 10_000  # named in one message; what a Welcome does not name stays until the session ends
 _SETTLED_S = 5.0  # after another mount has ended; what was asked before has long been answered then
+_RESENT_S = 2.0  # behind its Welcome a mount has sent again what was unanswered
 _SESSIONS_MAX = 1024  # refuse; connected or away: each keeps what its last requests came to
 
 
@@ -66,6 +68,7 @@ class Mount:
     takes_grants: bool = False
     has_hung_up: bool = False  # on this process, and has not come back
     away_since: float = 0.0
+    awaited_until: float = -math.inf  # it may still bring what it has answered before this daemon began
     recalled: trio.Event = attrs.field(factory=trio.Event)
 
 
@@ -105,7 +108,7 @@ class Mounts:
         for session, record in self._metadata.state.sessions():
             ours = (record.node or FIRST_NODE) == self._part.node and not record.daemon
             if ours and session not in self._mounts:
-                self._mounts[session] = Mount(session, record.label, away_since=now)
+                self._mounts[session] = Mount(session, record.label, away_since=now, awaited_until=math.inf)
         self._orphans.load(self._mounts)
         self.loaded.set()
         self.recalling.look()
@@ -149,8 +152,13 @@ class Mounts:
 
     @property
     def grants_leases(self) -> bool:
-        """Not among regions: what those ship waits for nobody. Not while a node is of a version that has none."""
-        return not self._metadata.state.volume.region and all_know_leases(self._metadata.state)
+        """Not among regions: what those ship waits for nobody. Not while a node is of a version that has none.
+
+        Nor while a mount is awaited that may have been exclusive: no lease may be in the way of what it has answered.
+        """
+        state, now = self._metadata.state, trio.current_time()
+        is_awaited = self._part.is_alone() and any(now < mount.awaited_until for mount in self._mounts.values())
+        return not (state.volume.region or is_awaited) and all_know_leases(state)
 
     async def hello(self, peer: MountPeer, hello: Hello) -> tuple[Mount, Welcome]:
         """Take a connection in.
@@ -177,6 +185,7 @@ class Mounts:
             others_here = any(m.peer is not None for m in self._mounts.values() if m is not mount)
             holders = {lease.session for lease in leases.table(self._metadata.state).by_id.values()}
             mount.exclusive = self._may_be_exclusive and not others_here and holders <= {mount.session}
+            mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
             mount.takes_grants = hello.takes_grants
             return mount, self._welcome(mount)
 

@@ -51,11 +51,12 @@ class Holders(Protocol):
         """Whether it was connected to this process and is not: one that lives is back within a second."""
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False)
 class _Waiter:
     obstacles: Obstacles
     go_on: Callable[[], None]  # raises DwError: not now
     delay: Delaying
+    known: set[LeaseId]  # of its obstacles: to find those of a listing takes milliseconds
 
 
 @attrs.define(eq=False)
@@ -144,9 +145,10 @@ class Recalling:
         return leases.obstacles(state, session, leases.touched(state, operation), to_write=True)
 
     def _wait(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
-        delay = DELAYS.during("recall", self._holder_of(obstacles()))
+        known = obstacles()
+        delay = DELAYS.during("recall", self._holder_of(known))
         DELAYS.begin(delay)
-        self._waiting.append(_Waiter(obstacles, go_on, delay))
+        self._waiting.append(_Waiter(obstacles, go_on, delay, known))
         self.look()
 
     def _holder_of(self, some: set[LeaseId]) -> str:
@@ -159,11 +161,15 @@ class Recalling:
         waiting, self._waiting = self._waiting, []
         wanted: set[LeaseId] = set()
         for waiter in waiting:
-            obstacles = waiter.obstacles()
-            wanted |= obstacles
-            if obstacles or not _goes_on(waiter):
+            waiter.known = set(filter(self._stands, waiter.known)) or waiter.obstacles()
+            wanted |= waiter.known
+            if waiter.known or not _goes_on(waiter):
                 self._waiting.append(waiter)
         return wanted
+
+    def _stands(self, lease: LeaseId) -> bool:
+        record = leases.table(self._metadata.state).by_id.get(lease)
+        return record is not None and record.standing is not LeaseStanding.REVOKED
 
     def _among_regions(self) -> set[LeaseId]:
         """What other regions ship waits for nobody: where there are some, no lease stands."""

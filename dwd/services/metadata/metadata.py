@@ -58,6 +58,11 @@ class Metadata:
         """From now on operations go where the leader is, and come back by our own apply."""
         self._router = router
 
+    @property
+    def keeps_order(self) -> bool:
+        """Whether all that is submitted is applied in that order, at the next pump()."""
+        return self._router is None
+
     async def open_session(self, session: SessionId, node: NodeId) -> None:
         """Begin the daemon's own session, and end those of its earlier starts; returns once a leader has said so."""
         invariant(self._router is not None, "S6", "a daemon that is alone needs no session")

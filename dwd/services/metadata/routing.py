@@ -176,11 +176,11 @@ class Router:
 
     def pump(self) -> None:
         """Send what is new."""
-        for convoy in self._convoys.leaving():
-            self._send(convoy)
         if self._fresh:
             fresh, self._fresh = self._fresh, []
             self._send(fresh)
+        for convoy in self._convoys.leaving():
+            self._send(convoy)
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """Our own apply has come to this command."""

@@ -18,6 +18,7 @@ from dwd.namespace.commands import (
     OpenSession,
     Operation,
     PutNode,
+    Reap,
     RemoveXattr,
     Rename,
     SetAttributes,
@@ -130,6 +131,13 @@ def test_none_is_granted_beyond_the_bounds(monkeypatch: pytest.MonkeyPatch) -> N
     assert not volume.take(B, volume.file, writes=False)
 
 
+def test_a_session_has_few_leases_on_one_inode() -> None:
+    """Thousands would take every replica minutes to remove."""
+    volume = Shared()
+    assert [bool(volume.take(A, ROOT, writes=False)) for _ in range(6)] == [True] * 4 + [False] * 2
+    assert volume.take(B, ROOT, writes=False)
+
+
 def test_a_lease_covers_what_is_made_under_its_numbers() -> None:
     """They are its holder's alone, each once, and no more than were lent."""
     volume = Shared()
@@ -140,6 +148,8 @@ def test_a_lease_covers_what_is_made_under_its_numbers() -> None:
         return volume.by(session, MakeNode(parent, name, InodeNumber(number), FILE, 0, 0), STAMP)
 
     assert isinstance(make(A, volume.folder, b"new", first), Done)
+    volume.by(A, Unlink(volume.folder, b"new"))
+    volume.do(Reap((first,)))
     assert make(A, volume.folder, b"again", first) == make(B, ROOT, b"stolen", first + 1) == Refused(errno.ESTALE)
     assert leases.obstacles(volume.state, B, (first,), to_write=False) == {lease}
     assert not leases.obstacles(volume.state, B, (InodeNumber(first - 1), InodeNumber(first + 2)), to_write=True)
@@ -193,7 +203,7 @@ def test_none_while_a_node_may_not_know_of_them() -> None:
 IDS = (LeaseId(7), LeaseId(1 << 40))
 NUMBERS = (ROOT, InodeNumber(1 << 47))
 COMMANDS = (TakeLease(NUMBERS, True, 16, InodeNumber(20)), ReturnLeases(IDS), RecallLeases(IDS), RevokeLeases(IDS))
-RECORD = LeaseRecord(LogIndex(9), IDS[0], A, True, LeaseStanding.RECALLED, NUMBERS, InodeNumber(20), InodeNumber(36))
+RECORD = LeaseRecord(LogIndex(9), IDS[0], A, True, LeaseStanding.RECALLED, NUMBERS, *map(InodeNumber, (20, 36, 22)))
 
 
 def test_bytes_have_not_changed() -> None:
