@@ -19,7 +19,7 @@ from dwd.namespace.lease_commands import TakeLease
 
 UNCHANGED_S: Final = 0.25  # then it is worth a read lease
 BUSY_S: Final = 0.02  # between two changes: one program's few changes of one thing come closer
-_BUSY_S_MAX: Final = 5.0
+_BUSY_S_MAX: Final = 0.5  # who changes something less often gains nothing by holding it back
 PAUSE_S_MIN: Final = 0.25
 PAUSE_S_MAX: Final = 60.0
 _CALM_S: Final = 5.0  # behind a pause without a recall: then the next is the shortest again

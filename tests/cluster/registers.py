@@ -4,6 +4,8 @@ Each name is a register (tests/simulation/linearizability.py). What is in a file
 over it; what is in a file that is written in place, opened and closed each time; whether a name is there, which link
 makes and unlink takes away: each of them is one value that all mounts must see change at one moment. Names are changed
 for others after a while: a short history is searched quickly.
+
+A change has ended when it is synced: mounts are killed here, and one that has a lease loses what was not (ADR 21).
 """
 
 import errno
@@ -18,6 +20,7 @@ from typing import Final
 
 import attrs
 
+from dwd.adapters.durable_files import sync_directory
 from tests.cluster.mounted import InDoubt, Journal, Mounted, Violated
 from tests.cluster.worker import Worker
 from tests.simulation.linearizability import NEVER, Operation, Verdict, judge
@@ -45,6 +48,7 @@ class Registers:
         """Make room for them, where a volume is mounted at `root`, and the file that names of the third kind get."""
         (root / _SHARED).mkdir()
         (root / _SHARED / _HELD).write_bytes(b"held")
+        sync_directory(root / _SHARED)
 
     def draw(self, random: Random) -> str:
         """One of those in use now. Its first letter is its kind: replaced, in place, held."""
@@ -123,13 +127,14 @@ class Client(Worker):
         other = path.with_name(f"{value}.new")
         try:
             with self.journal.doing("write", self.mounted):
-                other.write_bytes(_text(value))
+                _write_durably(other, value)
         except InDoubt:
             return  # nobody has seen it
         began = time.monotonic_ns()
         try:
             with self.journal.doing("replace", self.mounted):
                 other.rename(path)
+                sync_directory(path.parent)
         except InDoubt:
             self._doubt(path, began, Act.PUT, value)
             return
@@ -139,11 +144,7 @@ class Client(Worker):
         value, began = self.registers.fresh(), time.monotonic_ns()
         try:
             with self.journal.doing("write in place", self.mounted):
-                descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o644)
-                try:
-                    os.pwrite(descriptor, _text(value), 0)
-                finally:
-                    os.close(descriptor)
+                _write_durably(path, value)
         except InDoubt:
             self._doubt(path, began, Act.PUT, value)
             return
@@ -155,6 +156,7 @@ class Client(Worker):
         try:
             with self.journal.doing("link", self.mounted, errno.EEXIST):
                 path.hardlink_to(other)
+                sync_directory(path.parent)
         except FileExistsError:
             self._done(path, began, Act.SWAP, _TAKEN, _TAKEN, _FREE)
         except InDoubt:
@@ -167,6 +169,7 @@ class Client(Worker):
         try:
             with self.journal.doing("give", self.mounted, errno.ENOENT):
                 path.unlink()
+                sync_directory(path.parent)
         except FileNotFoundError:
             self._done(path, began, Act.SWAP, _FREE, _FREE, _TAKEN)
         except InDoubt:
@@ -191,6 +194,15 @@ class Client(Worker):
 
     def _doubt(self, path: Path, began: int, act: Act, value: int, expected: int = 0) -> None:
         self.registers.note(path.name, Operation(began, NEVER, act, value, expected, None))
+
+
+def _write_durably(path: Path, value: int) -> None:
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o644)
+    try:
+        os.pwrite(descriptor, _text(value), 0)
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def look_once_more(client: Client) -> None:
