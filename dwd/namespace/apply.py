@@ -68,6 +68,8 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
     if hindrance is leases.LEASED:
         return leases.LEASED
     outcome = hindrance or _perform(state, command)
+    if isinstance(outcome, Done):
+        leases.note_overtaking(state, command)
     sessions.remember(state, command, outcome)
     return outcome
 

@@ -2,8 +2,9 @@
 
 A lease names inodes; that of a directory covers its entries, too. Nobody else changes what a read lease covers. Nobody
 else changes or reads what a write lease covers, and its holder may know more of it than the state. A lease is recalled
-for who waits, and then returned; or revoked when its holder is silent: what that one still sends is refused (Gray and
-Cheriton, "Leases", 1989). No time is kept here: who revokes has waited (services/files/recalling.py).
+for who waits, and then returned; or revoked when its holder is silent (Gray and Cheriton, "Leases", 1989). The changes
+that it had answered are refused then, and its bytes where another has written since: elsewhere they are late, and harm
+nobody. No time is kept here: who revokes has waited (services/files/recalling.py).
 """
 
 import errno
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from dwd.model.checks import invariant
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
-from dwd.model.limits import LEASED_INODES_MAX, LEASES_MAX
+from dwd.model.limits import LEASE_INODES_MAX, LEASED_INODES_MAX, LEASES_MAX
 from dwd.namespace import keys, records
 from dwd.namespace.commands import (
     Command,
@@ -93,14 +94,30 @@ def hindrance(state: State, command: Command) -> Refused | None:
     leases = table(state)
     if not leases.by_id:
         return None
-    covering = [one for number in touched(state, command.operation) for one in leases.covering(number)]
-    if command.stamp or isinstance(command.operation, StoreData):
-        own = (one for one in covering if one.session == command.session)
-        if any(one.standing is LeaseStanding.REVOKED for one in own):
-            return FENCED
+    numbers = touched(state, command.operation)
+    covering = [one for number in numbers for one in leases.covering(number)]
+    lost = [one for one in covering if one.session == command.session and one.standing is LeaseStanding.REVOKED]
+    if lost and (command.stamp or (isinstance(command.operation, StoreData) and _is_overtaken(lost, numbers))):
+        return FENCED
     if any(_bars(one, command.session, to_write=True) for one in covering):
         return FENCED if command.stamp else LEASED  # what its mount has answered cannot come later than it said
     return None
+
+
+def _is_overtaken(lost: list[LeaseRecord], numbers: list[InodeNumber]) -> bool:
+    return any(len(one.overtaken) > LEASE_INODES_MAX or not set(one.overtaken).isdisjoint(numbers) for one in lost)
+
+
+def note_overtaking(state: State, command: Command) -> None:
+    """A command has happened: late bytes of another must not land on what it has written."""
+    leases = table(state)
+    if not (leases.by_id and isinstance(command.operation, StoreData | SetAttributes)):
+        return
+    for number in touched(state, command.operation):
+        for one in leases.covering(number):
+            is_lost = one.standing is LeaseStanding.REVOKED and one.session != command.session
+            if is_lost and not _is_overtaken([one], [number]):
+                _put(state, replace(one, overtaken=(*one.overtaken, number)))
 
 
 def use_number(state: State, number: InodeNumber) -> bool:

@@ -121,7 +121,7 @@ class LeaseStanding(IntEnum):
 
     HELD = 1
     RECALLED = 2  # somebody waits for it
-    REVOKED = 3  # nobody waits any more; what its holder did under it is refused, until it returns it
+    REVOKED = 3  # nobody waits any more; it is a fence for what its holder did under it, until it is returned
 
 
 class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -136,6 +136,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
     first: InodeNumber = InodeNumber(0)  # of the numbers that were lent with it
     end: InodeNumber = InodeNumber(0)  # behind the last of them; 0: none were
     next_number: InodeNumber = InodeNumber(0)  # the first of them that is not used
+    overtaken: tuple[InodeNumber, ...] = ()  # written by others since it was revoked; beyond LEASE_INODES_MAX: all are
 
 
 class EpochRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -251,6 +251,13 @@ class Dirty:
                 places -= max(1, len(load.ranges))
         return self._take_off(cargo) if cargo else None
 
+    def split(self, flight: Flight) -> list[Flight]:
+        """One flight for each of its files takes its place; the caller says when it has landed."""
+        parts = [_flight_of([cargo]) for cargo in flight.cargo]
+        for cargo, part in zip(flight.cargo, parts, strict=True):
+            cargo.file.flights[cargo.file.flights.index(flight)] = part
+        return parts
+
     def land(self, flight: Flight, inodes: Sequence[Inode]) -> None:
         """The daemon has a flight's bytes (or they were given up); `inodes` are the files as it has them now."""
         flight.landed = True
@@ -281,13 +288,12 @@ class Dirty:
         return Cargo(file, ranges, mtime, atime)
 
     def _take_off(self, cargo: list[Cargo]) -> Flight:
-        size = sum(load.ranges.bytes for load in cargo)
-        flight = Flight(cargo, size, size + _PIECE_OVERHEAD_BYTES * sum(len(load.ranges) for load in cargo))
+        flight = _flight_of(cargo)
         for load in cargo:
             load.file.flights.append(flight)
             load.file.flying.append(load.ranges)
-        self.waiting_bytes -= size
-        self._flying_bytes += size
+        self.waiting_bytes -= flight.bytes
+        self._flying_bytes += flight.bytes
         self.weight += flight.weight
         return flight
 
@@ -313,6 +319,11 @@ class Dirty:
         if file.idle and not file.held and self._files.get(file.number) is file:
             del self._files[file.number]
             self.weight -= _FILE_OVERHEAD_BYTES
+
+
+def _flight_of(cargo: list[Cargo]) -> Flight:
+    size = sum(load.ranges.bytes for load in cargo)
+    return Flight(cargo, size, size + _PIECE_OVERHEAD_BYTES * sum(len(load.ranges) for load in cargo))
 
 
 def shipment(flight: Flight) -> tuple[tuple[FileData, ...], list[bytes | memoryview]]:

@@ -311,15 +311,28 @@ class Flusher:
                 self._fail(flight, errno.ENOSPC)
                 return
             except DwError as error:
+                if _is_fence(error):
+                    await self._fenced(flight, durable=durable)
+                    return
                 if tries <= _TRIES_MAX:
                     log.warning("a store of %d bytes failed (try %d): %s", flight.bytes, tries, error)
-                if _is_fence(error) or (tries >= _TRIES_MAX and trio.current_time() - began >= self._endurance(error)):
+                if tries >= _TRIES_MAX and trio.current_time() - began >= self._endurance(error):
                     self._fail(flight, errno.EIO)
                     return
                 await trio.sleep(_TRY_PAUSE_S)
                 continue
             self._stored(flight, stored, asked)
             return
+
+    async def _fenced(self, flight: Flight, *, durable: bool) -> None:
+        """Their lease is lost, and another mount has written to one of its files: the others are not lost for that."""
+        if len(flight.cargo) == 1:
+            self._fail(flight, errno.EIO)
+            return
+        for part in self._dirty.split(flight):
+            await self._store(part, durable=durable)
+        flight.landed = True
+        self._tell_landing()
 
     def _stored(self, flight: Flight, stored: Stored, asked: Asked) -> None:
         self.available = stored.available
@@ -388,11 +401,14 @@ class Flusher:
 
     def _land(self, flight: Flight, inodes: Sequence[Inode]) -> None:
         self._dirty.land(flight, inodes)
-        landing, self._landing = self._landing, trio.Event()
-        landing.set()
+        self._tell_landing()
         self._admit()
         if self._is_held_up or self._dirty.waiting_bytes >= SEGMENT_BYTES_MAX:
             self._wake.set()
+
+    def _tell_landing(self) -> None:
+        landing, self._landing = self._landing, trio.Event()
+        landing.set()
 
     def _admit(self) -> None:
         """Let writers go on, in the order in which they came."""
@@ -420,5 +436,4 @@ class Flusher:
 
 
 def _is_fence(error: DwError) -> bool:
-    """Whether the bytes were held back under a lease that is lost: others may have written since."""
     return isinstance(error, NamespaceRefusal) and error.number == FENCED.number

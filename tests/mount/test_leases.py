@@ -196,16 +196,19 @@ def test_a_holder_that_is_killed_loses_the_end_of_what_it_did(volume: Volume) ->
 
 @pytest.mark.slow
 def test_a_holder_that_stands_still_is_fenced_and_goes_on(volume: Volume) -> None:
-    """Its late bytes do not land on what the other has written since, it is told so, and it shows nothing old."""
+    """Its late bytes do not land on what the other has written since, it is told so; its others are kept."""
     here, there = _at_work(volume)
-    volume.announce("does not return lease|a store of .* failed|bytes of inode .* are lost")
+    volume.announce("does not return lease")
     with (here / "file").open("wb", buffering=0) as file:
         os.fsync(file.fileno())
         file.write(b"late bytes")
+        spared = write_next(here)
+        os.statvfs(here)  # behind it: its name is with the daemon, and its bytes are not
         with stopped(volume.pid):
             (there / "file").write_bytes(b"newer")
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):
             os.fsync(file.fileno())
     assert (here / "file").read_bytes() == (there / "file").read_bytes() == b"newer"
+    assert (there / spared.name).read_text() == spared.name
     assert (there / (last := write_next(here)).name).read_text() == last.name
     volume.assert_sound()

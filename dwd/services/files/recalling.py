@@ -32,7 +32,7 @@ from dwd.wire.messages import LeasesRecalled, Push
 
 _LOOK_S: Final = 0.1
 _TERM_LOOKS: Final = math.ceil(1.25 * LEASE_TERM_S / _LOOK_S)  # the holder's clock may be slower by so much
-_SILENT_LOOKS: Final = 100  # of the holder of a write lease: what it has not sent is lost with it
+_SILENT_LOOKS: Final = 100  # of the holder of a write lease: what it has not sent may be lost
 _SENDING_LOOKS_MAX: Final = 600  # of one that says that it is still sending
 _WAITING_MAX: Final = 4096
 
@@ -228,7 +228,7 @@ class Recalling:
         records = [table.by_id[lease] for lease in recalls if lease in table.recalled]
         over = [one for one in records if self._is_over(one, recalls[one.id]) and one.id not in self._proposed]
         for one in over:
-            what = "; what it has not sent under it is lost" if one.writes else ""
+            what = "; what it has not sent under it may be lost" if one.writes else ""
             log.warning(
                 "the mount %s does not return lease %d: it is revoked%s", self._holder_of({one.id}), one.id, what
             )

@@ -164,13 +164,28 @@ def test_who_has_lost_a_write_lease_is_fenced() -> None:
     volume.do(RevokeLeases((lease,)))
     assert volume.by(B, Unlink(volume.folder, b"f")) == leases.LEASED, "only what was recalled is revoked"
     volume.revoke(lease)
-    assert isinstance(volume.by(B, SetAttributes(volume.file, mode=0o600)), Done)
+    assert isinstance(volume.by(B, SetAttributes(volume.file, size=3)), Done)
     late = StoreData(None, (FileData(volume.file, (), ((0, b"late"),)),))
     assert volume.by(A, Unlink(volume.folder, b"f"), STAMP) == volume.outcome(late, A, 100) == leases.FENCED
     assert not volume.take(A, volume.file, writes=True)
     volume.by(A, ReturnLeases((lease,)))
     assert volume.outcome(late, A, 100) == leases.FENCED
     assert isinstance(volume.by(A, late), Done)
+
+
+def test_late_bytes_land_where_nobody_else_has_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each time, whoever has read or renamed; but where others have written to more than is kept, nowhere."""
+    monkeypatch.setattr(leases, "LEASE_INODES_MAX", 1)
+    volume = Shared()
+    others = [volume.make(name).number for name in (b"one", b"two")]
+    volume.revoke(volume.take(A, volume.file, *others, writes=True))
+    late = StoreData(None, (FileData(volume.file, (), ((0, b"late"),)),))
+    for change in (StoreData(None, (FileData(volume.file, atime=9),)), Rename(volume.folder, b"f", ROOT, b"g")):
+        assert isinstance(volume.by(B, change), Done)
+    for other in others:
+        assert isinstance(volume.by(A, late), Done)
+        volume.by(B, SetAttributes(other, size=5))
+    assert volume.by(A, late) == leases.FENCED
 
 
 def test_leases_end_with_their_session_and_outlive_a_daemon() -> None:
@@ -203,7 +218,8 @@ def test_none_while_a_node_may_not_know_of_them() -> None:
 IDS = (LeaseId(7), LeaseId(1 << 40))
 NUMBERS = (ROOT, InodeNumber(1 << 47))
 COMMANDS = (TakeLease(NUMBERS, True, 16, InodeNumber(20)), ReturnLeases(IDS), RecallLeases(IDS), RevokeLeases(IDS))
-RECORD = LeaseRecord(LogIndex(9), IDS[0], A, True, LeaseStanding.RECALLED, NUMBERS, *map(InodeNumber, (20, 36, 22)))
+LENT = (InodeNumber(20), InodeNumber(36), InodeNumber(22))
+RECORD = LeaseRecord(LogIndex(9), IDS[0], A, True, LeaseStanding.RECALLED, NUMBERS, *LENT, (ROOT,))
 
 
 def test_bytes_have_not_changed() -> None:
