@@ -26,6 +26,7 @@ from dwd.gateways.admin import AdminGateway
 from dwd.gateways.dashboard import LOGIN_PATH, ROOT, Dashboard
 from dwd.gateways.http import serve_http
 from dwd.gateways.mount_rpc import serve_mounts
+from dwd.gateways.no_mounts import refuse_mounts
 from dwd.gateways.observation import METRICS_PATH, Observation
 from dwd.log_lines import FIELDS, NEVER_DROPPED, start_logging
 from dwd.model.errors import BadConfig, DwError
@@ -128,7 +129,10 @@ async def _serve(options: ServeOptions) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
             nursery.start_soon(gateway.run, admin)
-            nursery.start_soon(serve_mounts, mounts, node.mount_services)
+            if node.peering.is_witness:
+                nursery.start_soon(refuse_mounts, mounts, folder)
+            else:
+                nursery.start_soon(serve_mounts, mounts, node.mount_services)
             nursery.start_soon(_watch_signals, signals, stop)
             _log.info("serving volume %s from %s", node.identity.volume.hex(), folder)
             nursery.start_soon(_tell_problems, node)

@@ -45,7 +45,7 @@ def init(options: ServeOptions, request: InitRequest) -> InitReport:
     Raises:
         Refusal, Fault: it cannot be; nothing that was there has changed.
     """
-    settings = _settings(request)
+    settings = _settings(request, witness=False)
     data = options.data
     found = find_volume(data, options.brick_paths)
     if found is not None and (found.identity.made or found.held is None):
@@ -88,12 +88,14 @@ def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport
         Unreachable: nobody answers at the token's addresses.
     """
     token = decode_token(request.token)
-    settings = _settings(request)
+    if request.witness and bricks:
+        raise BadConfig("a witness has no bricks: leave out --brick, or --witness")
+    settings = _settings(request, witness=request.witness)
     cluster = ClusterFolder(data)
     _check_held(data, read_identity(data) if data.is_dir() else None, token, joined=cluster.exists)
     for path in bricks:
         check_unused(path)
-    written = _written(bricks)
+    written = () if request.witness else _written(bricks)
     with _owned(data) as folder:
         accepted = _ask(cluster, token, settings)
         identity = _joined(accepted, written)
@@ -165,13 +167,13 @@ def _owned(data: Path) -> Iterator[DataFolder]:
         folder.close()
 
 
-def _settings(request: InitRequest | JoinCommand) -> NodeSettings:
+def _settings(request: InitRequest | JoinCommand, *, witness: bool) -> NodeSettings:
     """What was said of the node, checked."""
     check_node_name(request.name)
     Labels(request.region, request.zone, request.rack).domain(request.name)
     listen = parse_address(request.listen)
     place = (listen.text, _address(listen, request.address).text, request.region, request.zone, request.rack)
-    return NodeSettings(request.name, *place, witness=False)
+    return NodeSettings(request.name, *place, witness=witness)
 
 
 def _address(listen: Address, said: str) -> Address:

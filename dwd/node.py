@@ -116,7 +116,7 @@ async def _build(
     made_with = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE else None
     peering = Peering(folder.path, identity, SystemClock())
     patience = 0 if peering.stands_in(options.lead_in) else 1
-    group = Group(identity.node, made_with, patience=patience, lease_ns=LEASE_NS)
+    group = Group(identity.node, made_with, witness=peering.is_witness, patience=patience, lease_ns=LEASE_NS)
     raft = RaftNode(group, recovery, store.applied_index, secrets.randbelow)
     state = State(store)
     shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
@@ -126,7 +126,7 @@ async def _build(
     consensus.hashes.mark = partial(mark_diverged, folder.path)
     consensus.start()
     level = Level.NODE if options.failure_domain is None and peering.is_member else policy.level
-    places = BrickPlaces(folder, identity, opened.mirrors.identity_changed)
+    places = BrickPlaces(folder, identity, opened.mirrors.identity_changed, witness=group.witness)
     bricks = Bricks(level, identity.node)
     ground = Ground(
         *(folder, places, here, bricks, opened, options, peering, consensus),

@@ -191,7 +191,7 @@ class PeerSide:
 
         That is logged before its certificate is issued, so nobody is kept out for good: it calls again. An unknown one
         has a certificate of before a restore from a backup, or one that was made with a stolen key. Until our own
-        record is here we know of nobody, and refuse nobody: this node has just joined; a witness never has one.
+        record is here we know of nobody, and refuse nobody: this node has just joined.
         """
         state = self._ours.state
         return state.find_node(node) is not None or state.find_node(self._node) is None

@@ -60,12 +60,21 @@ class Peering:
 
     def stands_in(self, area: Area) -> bool:
         """Whether this node does; one that is alone stands everywhere. Raises CorruptIdentity, FormatTooNew."""
+        settings = self._read_settings()
+        return settings is None or area.holds(settings.region, settings.zone, settings.rack)
+
+    @property
+    def is_witness(self) -> bool:
+        """Whether this node joined as one. Raises CorruptIdentity, FormatTooNew."""
+        settings = self.settings or self._read_settings()
+        return settings is not None and settings.witness
+
+    def _read_settings(self) -> NodeSettings | None:
         if not self.is_member:
-            return True
+            return None
         from dwd.adapters.cluster_folder import ClusterFolder  # noqa: PLC0415 - see above
 
-        settings = ClusterFolder(self._data).settings()
-        return area.holds(settings.region, settings.zone, settings.rack)
+        return ClusterFolder(self._data).settings()
 
     def bind(self, ours: Ours) -> None:
         """Name what the others have to do with; a node of a cluster can reach them from now on.

@@ -22,11 +22,19 @@ from dwd.model.ids import BrickId
 class BrickPlaces:
     """The bricks that the identity of a data folder lists."""
 
-    def __init__(self, folder: DataFolder, identity: VolumeIdentity, changed: Callable[[VolumeIdentity], None]) -> None:
+    def __init__(
+        self,
+        folder: DataFolder,
+        identity: VolumeIdentity,
+        changed: Callable[[VolumeIdentity], None],
+        *,
+        witness: bool = False,
+    ) -> None:
         """`changed` is called when a new identity is in place."""
         self._folder = folder
         self._identity = identity
         self._changed = changed
+        self._witness = witness
 
     @property
     def identity(self) -> VolumeIdentity:
@@ -105,6 +113,8 @@ class BrickPlaces:
 
     def _check_free(self, path: Path, unless: BrickPlace | None = None) -> None:
         """A brick shares its fate with nothing else of ours: no other brick, no metadata, no mount."""
+        if self._witness:
+            raise BadConfig(f"this node is a witness, and has no bricks: add {path} on another node")
         if is_on_mount(os.fsencode(path)):
             raise BadConfig(f"{path} is on a mount of dwfs itself: name a folder of a disk")
         real, data = path.resolve(), self._folder.path.resolve()

@@ -24,7 +24,7 @@ class ChangeKind(IntEnum):
 
     VOTER = 0
     LEARNER = 1  # receives the log, decides nothing
-    WITNESS = 2  # votes and keeps log and snapshot, applies nothing
+    WITNESS = 2  # votes, and leads only to hand its log over
     REMOVE = 3
 
 
@@ -84,7 +84,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
         Raises:
             BadRequest: the changes contradict each other or what is there, or change nothing.
-            NotSafe: no voter with a state would be left, or witnesses could decide alone.
+            NotSafe: no voter that can lead would be left, or witnesses could decide alone.
         """
         invariant(not self.is_joint, "R14", ("a change on top of a change", self))
         goal = _Goal(self)
@@ -159,9 +159,9 @@ def _check_goal(voters: frozenset[NodeId], learners: frozenset[NodeId], witnesse
     if len(voters) + len(learners) > MEMBERS_MAX:
         raise BadRequest(f"a group has at most {MEMBERS_MAX} members")
     if not voters - witnesses:
-        raise NotSafe("no voter that has the state would be left")
+        raise NotSafe("no voter that can lead would be left")
     if len(witnesses) > len(voters) // 2:
-        raise NotSafe(f"{len(witnesses)} witnesses of {len(voters)} voters could decide alone, and none has the state")
+        raise NotSafe(f"{len(witnesses)} witnesses of {len(voters)} voters could decide alone, and none can lead")
 
 
 def _ordered(nodes: frozenset[NodeId]) -> tuple[NodeId, ...]:

@@ -313,7 +313,7 @@ class Leadership:
         place.outbox.append(TimeoutNow(place.node, target, place.term, gives_up_lease=excuses))
 
     def _hand_over(self) -> None:
-        """A witness leads for one purpose: that a voter with a state gets its log."""
+        """A witness leads for one purpose: that a full voter gets its log."""
         if self._place.witness and self._transfer is None:
             target = self._successor()
             if target is not None:

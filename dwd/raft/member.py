@@ -54,7 +54,7 @@ class Group:
 
     node: NodeId
     voters: Voters | None
-    witness: bool = attrs.field(default=False, kw_only=True)  # votes and keeps log and snapshot, applies nothing
+    witness: bool = attrs.field(default=False, kw_only=True)  # votes, and leads only to hand its log over
     patience: int = attrs.field(default=0, kw_only=True)  # election time-outs that others are given to stand first
     lease_ns: int = attrs.field(default=0, kw_only=True)  # one value for all members, always; 0: there are no leases
 

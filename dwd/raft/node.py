@@ -65,7 +65,7 @@ class RaftNode:
     def __init__(self, group: Group, recovery: Recovery, applied: LogIndex, draw: Callable[[int], int]) -> None:
         """Begin as a follower with what the WAL gave back and what the state store has applied.
 
-        `draw(n)` gives a number in [0, n) by chance. A witness, which has no store, has applied `recovery.base_index`.
+        `draw(n)` gives a number in [0, n) by chance.
 
         Raises:
             CorruptWal: log and state store do not belong together.
@@ -127,7 +127,7 @@ class RaftNode:
 
     @property
     def is_witness(self) -> bool:
-        """Whether it keeps the log only."""
+        """Whether it leads only to hand its log over."""
         return self._group.witness
 
     @property
@@ -208,7 +208,7 @@ class RaftNode:
 
         Raises:
             NotLeader: this node does not lead.
-            BadRequest: the target is no other voter with a state.
+            BadRequest: the target is no other voter, or a witness.
         """
         self._member.leading().transfer(target)
 
@@ -233,10 +233,7 @@ class RaftNode:
         return self._member.lease_read(now_ns)
 
     def offer_snapshot(self, manifest: Manifest) -> None:
-        """This node has a snapshot that it can give away: durable, and not ahead of what counts here.
-
-        A witness has no state to take one of: it offers what it was given, or fetched from another.
-        """
+        """This node has a snapshot that it can give away: durable, and not ahead of what counts here."""
         invariant(manifest.index <= self._log.applied, "R17", (manifest.index, self._log.applied))
         self._log.offered = manifest
         if self._member.leadership is not None:
@@ -283,7 +280,7 @@ class RaftNode:
         entries = log.unwritten(WRITE_BYTES_MAX)
         term, vote, recovering = promise = self._promise
         promised = promise != self._written_promise or snapshot is not None
-        committed = log.unapplied(APPLY_BYTES_MAX) if not self._group.witness else self._keep_committed()
+        committed = log.unapplied(APPLY_BYTES_MAX)
         messages = self._sendable(entries) if member.messages else []
         if not (entries or promised or committed or messages or member.answers):
             return None
@@ -341,12 +338,6 @@ class RaftNode:
             member.leadership.begin_reads()
         elif context is not None and member.leader != NOBODY:
             member.messages.append(ReadRequest(self._id, member.leader, member.term, context))
-
-    def _keep_committed(self) -> list[Entry]:
-        """A witness has done with an entry when it counts: there is nothing to apply it to."""
-        log = self._log
-        log.applied_to(LogIndex(max(log.applied, min(log.committed, log.written))))
-        return []
 
     def _sendable(self, entries: list[Entry]) -> list[Message]:
         """A reply speaks of the whole log: it waits until the last part of the log goes with it."""

@@ -167,8 +167,8 @@ class HeartbeatReply(msgspec.Struct, frozen=True, array_like=True, tag="heartbea
 class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="snapshot"):
     """The log before `manifest.index` is gone: take this snapshot. Its content travels beside the messages.
 
-    The shell gives this to the node only when the content is on this node's disk, and is what the manifest says; the
-    shell of a witness, too, for the answer says that this node can give back all up to `manifest.index`.
+    The shell gives this to the node only when the content is on this node's disk, and is what the manifest says: the
+    answer says that this node can give back all up to `manifest.index`.
     """
 
     sender: NodeId
@@ -226,7 +226,7 @@ class Ready(msgspec.Struct, frozen=True):
       any entry of its index and all behind it; a snapshot replaces the log.
     * sync: if `must_sync`, make the WAL durable before going on. See RaftNode on when it is False.
     * install: if `snapshot` is given, its content takes the place of the state, and its index that of the last entry
-      applied. A witness has no state: it keeps the content as it is, to give it away.
+      applied.
     * send: `messages`, in any order; they may be lost. (Append and Heartbeat may leave before the write, for they
       promise nothing about this node's disk; but not if this Ready brings another term or vote than the one before.)
     * apply: `committed`, in order; every entry is handed out once in the life of the process. Only a COMMAND has

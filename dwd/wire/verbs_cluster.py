@@ -49,6 +49,7 @@ class JoinCommand(Request, frozen=True, kw_only=True):
     zone: Annotated[str, option("the zone of the region")] = "default"
     rack: Annotated[str, option("the rack of the zone")] = "default"
     brick: Annotated[tuple[str, ...], option(_BRICK)] = ()
+    witness: Annotated[bool, option("it votes, and has no bricks and no mounts: the third beside two nodes")] = False
 
 
 class TokenCreateRequest(Request, frozen=True, kw_only=True):

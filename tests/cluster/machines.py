@@ -63,6 +63,7 @@ class Machine:
     host: str = "127.0.0.1"
     network: str | None = None  # the namespace that its daemon lives in
     disk: SmallDisk | None = None  # that all it has lies on
+    witness: bool = False
     clock: Path | None = None  # of the daemon that serve() begins (own_clock.py)
     daemon: subprocess.Popen[bytes] | None = None
     mount_pid: int | None = None
@@ -85,7 +86,7 @@ class Machine:
     @property
     def bricks(self) -> list[Path]:
         """Its bricks."""
-        return [self._home / f"brick-{self.name}-{number}" for number in range(_BRICKS)]
+        return [self._home / f"brick-{self.name}-{number}" for number in range(0 if self.witness else _BRICKS)]
 
     @property
     def address(self) -> str:
@@ -114,7 +115,7 @@ class Machine:
 
     def join(self, token: str) -> None:
         """Make it one more."""
-        names = ("--name", self.name, "--listen", self.address, "--token", token)
+        names = ("--name", self.name, "--listen", self.address, "--token", token, *["--witness"] * self.witness)
         run(*self._there, sys.executable, "-m", "dwd", "join", "--data", self.data, *names, *self._bricks())
 
     def launch(self) -> None:

@@ -33,7 +33,6 @@ class Machine:
         witness: bool,
     ) -> None:
         self.id = number
-        self.witness = witness
         self.paused = False
         self.lost = False  # its disk, for good
         self._rotten = False  # its disk is damaged: the next start will see
@@ -92,7 +91,7 @@ class Machine:
             process = Process(self, self._group, self.storage, self._around)
         except CorruptWal as damage:
             self._world.say(f"n{self.id} cannot start: {damage}")
-            self.lost = not self._around.options.recoveries or not self.storage.recover(witness=self.witness)
+            self.lost = not self._around.options.recoveries or not self.storage.recover()
             if self.lost:
                 return
             process = Process(self, self._group, self.storage, self._around)
@@ -276,13 +275,6 @@ class Machine:
         if content is None:
             self._guard(process, process.replace_snapshot)
         return content
-
-    def newest_elsewhere(self, after: int, last: int) -> Snapshot | None:
-        """The newest snapshot of some other node that has one behind `after`, but not behind `last`."""
-        others = [other for other in self._others.values() if other.running and other.id != self.id]
-        found = [other.storage.snapshots.newest() for other in others]
-        fit = [snapshot for snapshot in found if snapshot is not None and after < snapshot.manifest.index <= last]
-        return self._chance.choice(fit) if fit and self._chance.random() < 0.1 else None
 
     def ask_for_snapshot(self) -> None:
         """The operator wants one."""

@@ -276,7 +276,7 @@ MEMBERSHIP: Final = (
     ),
     one(
         "a witness that leads never hands over",
-        "a witness has no state",
+        "a witness takes no proposals",
         RAFT,
         "if self._place.witness and self._transfer is None:",
         "if self._place.witness and self._elapsed < 0:",

@@ -43,16 +43,12 @@ class Owner(Protocol):
     """The machine that the process runs on."""
 
     id: int
-    witness: bool
 
     def later(self, delay: int, event: Callable[[], None]) -> None:
         """Do something after a while, if this process still runs then."""
 
     def fetch(self, holder: int, snapshot: bytes, done: Callable[[Snapshot], None]) -> None:
         """Get a snapshot's content from another node; it may take long, or fail."""
-
-    def newest_elsewhere(self, after: int, last: int) -> Snapshot | None:
-        """The newest snapshot of some other node that has one behind `after`, but not behind `last`."""
 
     @property
     def crash_points(self) -> bool:
@@ -97,12 +93,9 @@ class Process:
             if newest is None:
                 raise CorruptWal(f"the snapshot at {installing.index} is gone, and what it stands for")
             storage.snapshots.save(newest)
+        self.registers = Registers()
         if newest is not None:
             applied = newest.manifest.index
-        self.registers = Registers()
-        if self._owner.witness:
-            applied = max(applied, recovery.base_index)
-        elif newest is not None:
             self._replace_state(newest)
         self.node = RaftNode(group, recovery, LogIndex(applied), self._chance.randrange)
         storage.durable.replace(recovery.base_index, recovery.entries, recovery.hard_state)
@@ -287,12 +280,11 @@ class Process:
             raise Stop
 
     def _install(self, manifest: Manifest) -> None:
-        """Put a snapshot in the place of the state. A witness has none, and only keeps it."""
+        """Put a snapshot in the place of the state."""
         snapshot = self._storage.snapshots.received(manifest.id)
         assert snapshot is not None, f"{manifest} is to be installed, but its content never came"
         self._storage.snapshots.save(snapshot)
-        if not self._owner.witness:
-            self._replace_state(snapshot)
+        self._replace_state(snapshot)
         self._world.happened["snapshot installed"] += 1
 
     def _replace_state(self, snapshot: Snapshot) -> None:
@@ -336,13 +328,9 @@ class Process:
             self.ask_for_snapshot()
 
     def ask_for_snapshot(self) -> None:
-        """Make one, if this can be done now. A witness gets one from elsewhere."""
+        """Make one, if this can be done now."""
         applied = self.registers.applied
-        if self._owner.witness:
-            snapshot = self._owner.newest_elsewhere(self._storage.snapshots.newest_index, self.node.log.applied)
-            if snapshot is not None:
-                self._keep_snapshot(snapshot)
-        elif not self._busy and self._storage.snapshots.newest_index < applied == self.node.log.applied:
+        if not self._busy and self._storage.snapshots.newest_index < applied == self.node.log.applied:
             # Else a snapshot from elsewhere is about to be installed: the core's log begins behind this state.
             term = self.node.log.term(LogIndex(applied))
             assert term is not None

@@ -149,7 +149,7 @@ class Cluster:
             log = machine.node.log
             if machine.node.recovering:
                 return f"node {number} has not recovered since term {machine.node.recovering}"
-            if (log.committed if machine.witness else log.applied) <= applied:
+            if log.applied <= applied:
                 return f"node {number} has applied {log.applied} of {applied} and more"
         ended = {call.command.client for call in self.history.calls[calls:] if call.outcome is not None}
         waiting = {client.id for client in self.clients} - ended
@@ -163,7 +163,7 @@ class Cluster:
         """
         states: dict[int, bytes] = {}
         for machine in self.machines.values():
-            if machine.process is not None and not machine.witness:
+            if machine.process is not None:
                 state = machine.process.registers.encode()
                 if states.setdefault(machine.process.registers.applied, state) != state:
                     raise Violation(f"StateHash: node {machine.id} at {machine.process.registers.applied}")

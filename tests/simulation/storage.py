@@ -119,14 +119,14 @@ class Storage:
         """The node is about to say something in this term."""
         self._term_bound = term_bound(self._term_bound, term, sole=sole)
 
-    def recover(self, *, witness: bool) -> bool:
+    def recover(self) -> bool:
         """The log is damaged: let the node go on with what is whole, without a say. False: it cannot."""
         bound = self._term_bound
         if not bound:
             return False
         newest = self.snapshots.newest()
         applied = LogIndex(newest.manifest.index if newest is not None else 0)
-        found = None if witness else whole_around(self.wal.whole_parts(), applied)
+        found = whole_around(self.wal.whole_parts(), applied)
         records, left = found or ((), HardState(Term(0), NodeId(0), LogIndex(0)))
         if found is None:
             self.snapshots = Snapshots()

@@ -244,3 +244,16 @@ def test_init_keeps_the_tier(tmp_path: Path) -> None:
     later = with_config(ServeOptions(tmp_path))
     assert later.settings() == {"tier": "enterprise", "protection": "Replica2", "scrub_days": "3"}
     assert later.unmet(held(tmp_path).protection) == ""
+
+
+def test_join_as_a_witness(tmp_path: Path, cluster: FakeCluster) -> None:
+    """It has no bricks, not even those that nobody named, and no key of the authority."""
+    data = tmp_path / "data"
+    with pytest.raises(BadConfig, match="a witness has no bricks"):
+        founding.join(data, [tmp_path / "brick"], cluster.command(witness=True))
+    assert (cluster.requests, data.exists()) == ([], False)
+    report = founding.join(data, [], cluster.command(witness=True))
+    assert (report.bricks, held(data).bricks) == ((), ())
+    assert cluster.requests[0].witness
+    assert ClusterFolder(data).settings().witness
+    assert "cluster/ca.key" not in files(data)

@@ -34,6 +34,7 @@ from dwd.namespace.commands import PutNode, PutToken, UseToken
 from dwd.namespace.nodes import node_named
 from dwd.ports import WallClock
 from dwd.services.cluster.cluster_ports import Listening
+from dwd.services.cluster.membership_plan import takes_witness
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
@@ -152,6 +153,8 @@ class Cluster:
             raise NotPermitted("this node is a witness, and takes nobody in: ask another")
         hashed, key = token_hash(request.secret), issuer.key_of(request.csr)
         await self._look_for_token(hashed)
+        if request.witness:
+            await self._check_use_for_witness(request.name)
         place = (request.name, request.address, request.region, request.zone, request.rack)
         use = UseToken(hashed, *place, request.witness, key)
         try:
@@ -169,6 +172,18 @@ class Cluster:
             authority_key=b"" if request.witness else issuer.ca_key,
             addresses=tuple(sorted(self.addresses().items())),
         )
+
+    async def _check_use_for_witness(self, name: str) -> None:
+        """One that the group would not take in would wait, and nobody would know why. Raises BadConfig, Unreachable."""
+        await self.metadata.refresh()
+        staying = [node for node in self.metadata.state.nodes() if node.standing < NodeStanding.LEAVING]
+        full = sum(not node.witness for node in staying)
+        there = sum(node.witness and node.name != name for node in staying)  # it may ask for the second time
+        if not takes_witness(full, there):
+            raise BadConfig(
+                f"a cluster needs more full nodes than witnesses, and this one would have {full} and {there + 1}: join "
+                "a full node first, or remove a witness that is lost (`dwd node remove`); the token is still good"
+            )
 
     async def _look_for_token(self, hashed: bytes) -> None:
         """Anybody may guess at secrets: no guess gets into the log, which has room for what members ask.

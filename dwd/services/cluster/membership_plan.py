@@ -2,7 +2,7 @@
 
 Rules: a node gets the log before it gets a vote. One that leaves goes in the same change in which another comes, where
 there is one, so that nothing is less protected in between. Who is to go, or is drained, does not lead if another can. A
-witness comes when there are two voters with a state: with one it could stop everything and save nothing.
+witness comes when there are two full voters: with one it could stop everything and save nothing.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -99,13 +99,13 @@ def _is_ready(node: NodeRecord | None, seen: Seen) -> bool:
     return lag is not None and lag <= PROMOTE_LAG_MAX
 
 
+def takes_witness(full: int, witnesses: int) -> bool:
+    """Whether so many voters of each kind have a use for one more witness: witnesses stay fewer than the half."""
+    return witnesses + 1 < full
+
+
 def _witnesses(members: Configuration, come: list[NodeId], leaving: set[NodeId]) -> list[NodeId]:
-    """As many as may be, without becoming the half of the voters."""
-    voters = len(set(members.voters) - leaving)
+    """As many as may be."""
     there = len(set(members.witnesses) - leaving)
-    added: list[NodeId] = []
-    for id_ in come:
-        if voters - there >= 2 and 2 * (there + 1) < voters + 1:  # noqa: PLR2004 - see the module's rules
-            added.append(id_)
-            voters, there = voters + 1, there + 1
-    return added
+    full = len(set(members.voters) - leaving) - there
+    return [id_ for before, id_ in enumerate(come, there) if takes_witness(full, before)]

@@ -103,10 +103,10 @@ class NodeOperations:
 
     def _role(self, node: NodeId) -> RoleName:
         members = self.group.members
+        if node in members.witnesses:
+            return "witness"  # also while it hands its log over
         if node == self.group.leader:
             return "leader"
-        if node in members.witnesses:
-            return "witness"
         if members.votes(node):
             return "voter"
         return "learner" if node in members.members else "none"
@@ -237,7 +237,9 @@ class NodeOperations:
             return
         rest = [voter for voter in members.voters if voter != node.id]
         if not any(members.may_lead(voter) for voter in rest):
-            raise QuorumAtRisk(f"node {node.name} is the last that has the state: join another first")
+            raise QuorumAtRisk(f"node {node.name} is the last that can lead: join another first")
+        if sum(voter in members.witnesses for voter in rest) > len(rest) // 2:
+            raise QuorumAtRisk(f"without node {node.name} most voters would be witnesses: remove one of those first")
         for voters in _deciding(members):
             self._check_majority("as it is", voters)
         self._check_majority(f"without node {node.name}", rest)

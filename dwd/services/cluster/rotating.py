@@ -4,7 +4,7 @@ Rules: what can be refused is refused before anything changes. It begins when ev
 by a call and never by the log, so whoever leads can go on and the death of no node loses it; it begins in the term in
 which that was handed out, or never, for another leader may have handed out another since. A stage is over when every
 node that is present says so; who is away holds it up, and is named; who is removed does not count any more. The new
-authority signs when all other regions know it, too.
+authority signs when all other regions know it, too. A witness takes part in every stage, and is given no key.
 """
 
 import errno
@@ -95,15 +95,14 @@ class Rotating:
         present = self._present()
         answers = await self._answers(present)
         rotation = self._rotation(record)
-        self._check_ready(present, find_lacking(rotation, present, answers))
+        self._check_ready(find_lacking(rotation, present, answers))
         if not dry_run:
             await self._begin(present, _NOBODY if record is None else record.changed)
         return self._report(present, await self._answers(present), dry_run=dry_run)
 
-    def _check_ready(self, present: Sequence[NodeRecord], lacking: Sequence[Lacking]) -> None:
+    def _check_ready(self, lacking: Sequence[Lacking]) -> None:
         """Raises NodesAway."""
-        witnesses = [f"node {node.name} is a witness, which knows nothing of it" for node in present if node.witness]
-        reasons = [*witnesses, *(self._text(one) for one in lacking)]
+        reasons = [self._text(one) for one in lacking]
         if reasons:
             raise NodesAway(f"every node must take part: {'; '.join(reasons)}; nothing has changed")
 
@@ -114,8 +113,9 @@ class Rotating:
         failures: list[Lacking] = []
         async with trio.open_nursery() as nursery:
             for node in present:
-                nursery.start_soon(self._hand, node.id, new, key, failures)
-        self._check_ready((), failures)
+                if not node.witness:
+                    nursery.start_soon(self._hand, node.id, new, key, failures)
+        self._check_ready(failures)
         nodes = tuple(node.id for node in present)
         try:
             await self.metadata.perform(BeginRotation(old, new, nodes, seen))

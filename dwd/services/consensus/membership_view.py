@@ -114,7 +114,7 @@ class GroupView:
 
         Raises:
             NotLeader: this node does not lead.
-            BadRequest: the target is no other voter with a state.
+            BadRequest: the target is no other voter, or a witness.
         """
         self._node.transfer(node)
         self._urge()

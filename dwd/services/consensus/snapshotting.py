@@ -102,7 +102,7 @@ class Snapshotting:
     def _is_due(self, now: float) -> bool:
         policy = self._policy
         grown = self._node.log.applied - self.newest
-        if self._shelf is None or grown <= 0 or self._node.is_witness:
+        if self._shelf is None or grown <= 0:
             return False
         if self._node.snapshot_wanted:
             return True
@@ -296,8 +296,7 @@ class Snapshotting:
     async def _install_one(self, shelf: SnapshotShelf, ready: Ready, manifest: Manifest) -> None:
         self._steps.write(ready)
         await self._shell.durability.sync_now()
-        if not self._node.is_witness:
-            await self._replace_state(shelf, manifest)
+        await self._replace_state(shelf, manifest)
         self._bytes = 0
         self._kept = (manifest.index, manifest.index)  # the log goes on from no older one
         self._steps.installed(ready)

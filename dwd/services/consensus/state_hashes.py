@@ -118,8 +118,7 @@ class StateHashes:
 
     @property
     def _others(self) -> list[NodeId]:
-        members = self._standing.now.members
-        return sorted(members.members - set(members.witnesses) - {self._me})
+        return sorted(self._standing.now.members.members - {self._me})
 
     async def _compare_windows(self) -> None:
         self._compared = {node: self._compared.get(node, LogIndex(0)) for node in self._others}

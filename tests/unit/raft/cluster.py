@@ -39,10 +39,9 @@ class Member:
         recovery = Recovery(drop_to=LogIndex(0))
         for sequence, payload in enumerate(self.wal, 1):
             recovery.add(sequence, payload)
-        if recovery.snapshot is not None and recovery.snapshot.index > self.applied and not self.group.witness:
+        if recovery.snapshot is not None and recovery.snapshot.index > self.applied:
             self.install(recovery.snapshot)
-        applied = recovery.base_index if self.group.witness else self.applied
-        self.node = RaftNode(self.group, recovery, applied, lambda _: self.group.node - 1)
+        self.node = RaftNode(self.group, recovery, self.applied, lambda _: self.group.node - 1)
         if recovery.snapshot is not None:
             self.node.offer_snapshot(recovery.snapshot)
 
@@ -51,7 +50,7 @@ class Member:
         if ready.hard_state is not None:
             self.wal.append(encode_record(ready.hard_state, ready.entries, ready.snapshot))
         self.syncs += ready.must_sync
-        if ready.snapshot is not None and not self.group.witness:
+        if ready.snapshot is not None:
             self.install(ready.snapshot)
         for entry in ready.committed:
             self.apply(entry)
@@ -168,5 +167,5 @@ class Cluster:
         return max(leaders, key=lambda node: node.term)
 
     def states(self) -> list[State]:
-        """Of everyone that has one."""
-        return [m.state for m in self.members.values() if not m.group.witness]
+        """Of everyone."""
+        return [m.state for m in self.members.values()]

@@ -135,7 +135,8 @@ class Machine:
         shelf = SnapshotFiles(self.folder / "snapshots", self.store_path, VOLUME)
         try:
             recovery = recover(payloads, store, shelf, self._ensemble.policy.trailing)
-            group = Group(self.id, Voters(frozenset({FIRST})) if self.id == FIRST else None, lease_ns=LEASE_NS)
+            made_with = Voters(frozenset({FIRST})) if self.id == FIRST else None
+            group = Group(self.id, made_with, witness=self.id in self._ensemble.witnesses, lease_ns=LEASE_NS)
             raft = RaftNode(group, recovery, store.applied_index, self._ensemble.draw)
             state = State(store)
             policy = self._ensemble.policy
@@ -178,6 +179,7 @@ class Ensemble:
         self.policy = SnapshotPolicy(entries=1000, trailing=100)
         self.window = 64
         self.machines: dict[int, Machine] = {}
+        self.witnesses: set[int] = set()
         self.cut: set[tuple[int, int]] = set()
         self.seen: deque[Message] = deque(maxlen=100_000)
         self._folder = folder

@@ -138,6 +138,19 @@ async def test_joining() -> None:
     assert found.witness
 
 
+async def test_witnesses_stay_fewer_than_full_nodes() -> None:
+    """One that would not be taken into the group is refused, and keeps its token; one that asks again is not."""
+    scene = Scene()
+    await scene.cluster.announce(SETTINGS)
+    secret = await scene.secret()
+    with pytest.raises(BadConfig, match="would have 1 and 1: join a full node first"):
+        await scene.join(secret, "w", witness=True)
+    scene.metadata.coming.append(node(2))  # only the leader knows of it yet
+    assert await scene.join(secret, "w", witness=True) == await scene.join(secret, "w", witness=True)
+    with pytest.raises(BadConfig, match="would have 2 and 2"):
+        await scene.join(await scene.secret(), "v", witness=True)
+
+
 async def test_witness_takes_nobody_in() -> None:
     """It has no authority: it says so before the token is used, and is not named in one."""
     scene = Scene()

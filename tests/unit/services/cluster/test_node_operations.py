@@ -180,14 +180,22 @@ async def test_removal_that_would_break_the_quorum(yard: Yard) -> None:
     assert yard.standing(2) is yard.standing(3) is NodeStanding.ACTIVE
 
 
-async def test_removal_of_the_last_node_with_the_state(yard: Yard) -> None:
-    """A witness has none: it cannot be left alone."""
+async def test_removal_of_the_last_node_that_can_lead(yard: Yard) -> None:
+    """A witness cannot be left alone."""
     yard.group.members = Configuration((ONE,))
     with pytest.raises(QuorumAtRisk, match="the last"):
         await yard.nodes.remove("n1", force=True, dry_run=False)
     yard.group.members = Configuration((ONE, TWO), witnesses=(TWO,))
     with pytest.raises(QuorumAtRisk, match="the last"):
         await yard.nodes.remove("n1", force=True, dry_run=False)
+
+
+async def test_removal_that_would_leave_most_votes_to_witnesses(yard: Yard) -> None:
+    """The group would refuse that change, and the node would be leaving for ever."""
+    yard.group.members = Configuration((ONE, TWO, THREE, FOUR), witnesses=(THREE, FOUR))
+    with pytest.raises(QuorumAtRisk, match="most voters would be witnesses"):
+        await yard.nodes.remove("n2", force=True, dry_run=False)
+    assert yard.standing(2) is NodeStanding.ACTIVE
 
 
 async def test_removal_of_a_node_that_works_and_is_needed(yard: Yard) -> None:

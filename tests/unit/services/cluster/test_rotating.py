@@ -204,13 +204,20 @@ async def test_a_node_that_does_not_take_the_key() -> None:
     assert scene.stage() is None
 
 
-async def test_a_witness_cannot_follow() -> None:
-    """It is named."""
+async def test_a_witness_takes_part_and_gets_no_key() -> None:
+    """It is waited for like any node."""
     scene = Scene()
     scene.volume.do(node(4, witness=True))
     scene.others[NodeId(4)] = SETTLED
-    with pytest.raises(NodesAway, match="node n4 is a witness"):
-        await scene.service.rotate(dry_run=False)
+    await scene.service.rotate(dry_run=False)
+    scene.everybody(TRUSTING)
+    scene.others[NodeId(4)] = replace(SETTLED, holds=())
+    await scene.look()
+    assert scene.stage() is RotationStage.TRUST
+    scene.others[NodeId(4)] = replace(TRUSTING, holds=())
+    await scene.look()
+    assert scene.stage() is RotationStage.ISSUE
+    assert sorted(to for to, _ in scene.taken) == [TWO, THREE]
 
 
 async def test_a_node_that_is_alone_has_no_authority() -> None:

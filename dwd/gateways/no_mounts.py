@@ -1,0 +1,38 @@
+"""The mounts' socket of a witness: whoever greets is told why it is not served here.
+
+Without a socket a mount would try to start a daemon, find the folder busy, and wait.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from dwd.codec.frame import FrameReader, encode_header
+from dwd.gateways.attending import attend
+from dwd.gateways.mount_queries import failed
+from dwd.gateways.places import Places
+from dwd.model.errors import BadConfig, BadRequest
+from dwd.model.limits import CONNECTIONS_MAX
+from dwd.wire.messages import encode_message
+
+_HELLO_S_MAX: Final = 10.0
+
+
+async def refuse_mounts(listener: trio.SocketListener, data: Path) -> None:
+    """Until cancelled. `data`: the data folder."""
+    refusal = BadConfig(f"the node of {data} is a witness, and takes no mounts: mount through a node that has bricks")
+    body, places = encode_message(failed(refusal)), Places(CONNECTIONS_MAX)
+    await attend(listener, lambda stream, _: _answer_greeting(stream, body), lambda _: places)
+
+
+async def _answer_greeting(stream: trio.SocketStream, body: bytes) -> None:
+    """The greeting is read first: who hangs up on what is unread takes its own answer away."""
+    reader = FrameReader(payload_max=0)
+    async with stream:
+        with suppress(OSError, trio.BrokenResourceError, BadRequest), trio.move_on_after(_HELLO_S_MAX):
+            while count := await stream.socket.recv_into(reader.space()):
+                if frames := reader.received(count):
+                    await stream.send_all(encode_header(frames[0].correlation, len(body), 0) + body)
+                    return

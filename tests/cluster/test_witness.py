@@ -1,0 +1,79 @@
+"""Two real nodes with bricks and a witness: any one of the three may be lost."""
+
+import os
+import sys
+from collections.abc import Callable
+from typing import Final
+
+import pytest
+
+from tests.cluster.machines import Cluster, Machine
+from tests.mount.volume import durably, run, wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+_LARGE_BYTES: Final = 300_000  # too many for the log: they lie on bricks
+
+
+def test_two_nodes_and_a_witness(clusters: Callable[[], Cluster]) -> None:
+    """One cluster for all of it: making one takes longer than most of the steps."""
+    cluster = clusters()
+    cluster.begin(2, "--protection", "Replica2")
+    witness = cluster.machine()
+    witness.witness = True
+    witness.join(cluster.machines[0].token())
+    witness.serve()
+    first, second, _ = cluster.machines
+    wait_until(lambda: cluster.members()[2]["role"] == "witness", "the witness votes")
+    _is_no_full_node(cluster, witness)
+    before = os.urandom(_LARGE_BYTES)
+    durably(first.mount() / "before", before)
+    wait_until(lambda: all(_may_stop(witness, machine) for machine in cluster.machines), "any one may stop")
+    assert not _may_stop(witness, first, witness)
+
+    second.kill()
+    durably(first.path / "meanwhile", b"the second node lacks this")
+    first.unmount()
+    first.kill()
+    second.serve()  # only the witness can win now
+    assert (second.mount() / "meanwhile").read_bytes() == b"the second node lacks this"
+    assert (second.path / "before").read_bytes() == before
+    assert cluster.leader(witness) is second
+
+    first.serve()
+    wait_until(lambda: _may_stop(second, witness), "the witness may stop")
+    witness.kill()
+    durably(second.path / "after", before)
+    wait_until(lambda: "DWFS_NODE_UNREACHABLE" in _codes(second), "the witness is missed")
+    witness.serve()
+    _follows_a_new_authority(second, witness)
+    assert second.ask("node remove", witness.name)["standing"] == "removed"
+    assert [node["name"] for node in cluster.members(second)] == [first.name, second.name]
+
+
+def _is_no_full_node(cluster: Cluster, witness: Machine) -> None:
+    assert cluster.members(witness)[2]["bricks"] == 0
+    assert "it is a witness" in str(witness.ask("node transfer", witness.name, check=False))
+    assert "is a witness, and has no bricks" in str(witness.ask("brick add", str(cluster.root / "brick"), check=False))
+    witness.path.mkdir()
+    mounted = run(sys.executable, "-m", "dwfs", "mount", "--data", witness.data, witness.path, check=False)
+    assert mounted.returncode
+    assert "is a witness, and takes no mounts" in mounted.stderr
+    wait_until(lambda: not _codes(witness), "the witness finds nothing wrong")
+
+
+def _follows_a_new_authority(by: Machine, witness: Machine) -> None:
+    folder = witness.data / "cluster"
+    old = (folder / "node.pem").read_bytes()
+    wait_until(lambda: "error" not in by.ask("ca rotate", "--dry-run", check=False), "all can be asked")
+    assert by.ask("ca rotate", "--yes")["stage"] == "settled"
+    assert (folder / "node.pem").read_bytes() != old
+    assert [path.name for path in folder.iterdir() if b"PRIVATE KEY" in path.read_bytes()] == ["node.key"]
+
+
+def _may_stop(by: Machine, *machines: Machine) -> bool:
+    return bool(by.ask("node ok-to-stop", *(machine.name for machine in machines), check=False).get("ok"))
+
+
+def _codes(machine: Machine) -> set[str]:
+    return {row["code"] for row in machine.ask("health", check=False)["codes"]}
