@@ -24,7 +24,7 @@ from dwd.adapters.sqlite_store import SqliteStore
 from dwd.adapters.volume_making import check_same, make_bricks, open_bricks, plan_volume
 from dwd.adapters.wall_clock import BootClock, SystemClock
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.config import ServeOptions, keep_choices
+from dwd.config import ServeOptions, keep_choices, program_version
 from dwd.connecting import Ground, Node, connect
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import CorruptStore
@@ -121,7 +121,8 @@ async def _build(
     state = State(store)
     shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
     reach = ReachFile(folder.reach)
-    replicas = Replicas(peering.others, peering.others, BootClock(), shelf, options.snapshot_policy, reach=reach)
+    others, version = peering.others, program_version()
+    replicas = Replicas(others, others, BootClock(), shelf, options.snapshot_policy, reach=reach, version=version)
     consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
     consensus.hashes.mark = partial(mark_diverged, folder.path)
     consensus.start()

@@ -123,6 +123,9 @@ class DurableStore(Store, Protocol):
     def count_durable(self, start: bytes, end: bytes, most: int) -> int:
         """How many rows of [start, end) are durable, up to `most`: much quicker than a range."""
 
+    def collect(self, rows: dict[bytes, bytes | None] | None) -> None:
+        """From now on put each change into `rows` too, a removed row as None. Without `rows`: no more."""
+
     def mark_applied(self, index: LogIndex) -> None:
         """Say that every effect of the commands up to `index` has been put: a batch may end here."""
 
@@ -133,11 +136,7 @@ class DurableStore(Store, Protocol):
         """
 
     def write_flush(self) -> None:
-        """Make that batch durable, whole, with its index. Blocks: for a worker thread.
-
-        Raises:
-            StoreFailed: it is not durable. The process must end; the log has everything.
-        """
+        """Make that batch durable, whole, with its index. Blocks. Raises StoreFailed: the process must end."""
 
     def end_flush(self) -> None:
         """Take note of a write_flush() that returned: durable_index rises. Never blocks."""

@@ -18,6 +18,7 @@ from dwd.wire.peer_messages import (
     PeerRequest,
     SnapshotPiece,
     StateHash,
+    hash_parts,
 )
 from dwd.wire.region_messages import RegionRequest
 
@@ -73,11 +74,12 @@ class Others:
     async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:
         """What a replica's window of the log that ends here came to; empty: it does not know; None: not yet."""
         reply, _ = await self._ask(node, AskStateHash(end), StateHash)
-        return None if reply.to_come else reply.digest
+        return None if reply.to_come else reply.digest + reply.rows
 
     async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
         """Tell a replica what that window came to on most of them, and who differs: those end themselves."""
-        await self._ask(node, JudgedState(end, digest, tuple(odd)), PeerDone)
+        outcomes, rows = hash_parts(digest)
+        await self._ask(node, JudgedState(end, outcomes, tuple(odd), rows), PeerDone)
 
     async def answer_of(self, node: NodeId, verb: str, arguments: bytes) -> bytes:
         """The report of a verb that another node answers."""

@@ -50,6 +50,7 @@ class SqliteStore:
         self._flush = _Flush.NONE
         self._flush_index = self._applied = self._durable = file.applied_index
         self._inside_batch = False
+        self._collected: dict[bytes, bytes | None] | None = None
         self._file_reads = self._flushes = self._flushed_rows = 0
 
     @classmethod
@@ -125,6 +126,10 @@ class SqliteStore:
     def count_durable(self, start: bytes, end: bytes, most: int) -> int:
         """Rows of [start, end) as the last flush left them, up to `most`."""
         return self._file.count(start, end, most)
+
+    def collect(self, rows: dict[bytes, bytes | None] | None) -> None:
+        """From now on put each change into `rows` too, a removed row as None. Without `rows`: no more."""
+        self._collected = rows
 
     def mark_applied(self, index: LogIndex) -> None:
         """Say that every effect of the commands up to `index` has been put: a batch may end here."""
@@ -213,6 +218,8 @@ class SqliteStore:
             self._pending_bytes += len(key) + length
             self._cache.discard(key)
         self._pending.put(key, value)
+        if self._collected is not None:
+            self._collected[key] = value
 
     def _walk(self, start: bytes, end: bytes, rows_max: int, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Page by page, each begun past the last key of the one before: what changed meanwhile cannot confuse it."""

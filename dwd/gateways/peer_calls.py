@@ -42,6 +42,7 @@ from dwd.wire.peer_messages import (
     TakeAuthority,
     decode_traced_peer_request,
     encode_peer,
+    hash_parts,
 )
 
 _AT_ONCE_MAX: Final = 64  # of one connection
@@ -122,9 +123,10 @@ class CallServing:
                     services.found_damaged(request.shards)
                 case AskStateHash():
                     digest = services.state_hash(request.end)
-                    reply = StateHash(digest or b"", to_come=digest is None)
+                    outcomes, rows = hash_parts(digest or b"")
+                    reply = StateHash(outcomes, to_come=digest is None, rows=rows)
                 case JudgedState():
-                    services.judge_state(request.end, request.digest, request.odd)
+                    services.judge_state(request.end, request.digest + request.rows, request.odd)
                 case RenewRequest():
                     reply = Renewed(self._issuer.issue(self._node, request.csr))
                 case _:

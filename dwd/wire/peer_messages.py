@@ -44,6 +44,7 @@ from dwd.wire.region_messages import (
 PEER_PROTOCOL_LEAST: Final = 1
 PEER_PROTOCOL_MOST: Final = 6  # 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests
 TRACED_SINCE: Final = 3
+_DIGEST_BYTES: Final = 16
 
 
 class Purpose(IntEnum):
@@ -110,6 +111,7 @@ class JudgedState(msgspec.Struct, frozen=True, array_like=True, tag=6):
     end: LogIndex
     digest: bytes
     odd: tuple[NodeId, ...] = ()  # who is known to have another
+    rows: bytes = b""  # as in StateHash
 
 
 class AdminCall(msgspec.Struct, frozen=True, array_like=True, tag=7):
@@ -225,6 +227,12 @@ class StateHash(msgspec.Struct, frozen=True, array_like=True, tag=38):
 
     digest: bytes
     to_come: bool = False  # that entry is not applied here yet
+    rows: bytes = b""  # the hash of the rows that were written; empty: not known
+
+
+def hash_parts(state_hash: bytes) -> tuple[bytes, bytes]:
+    """Of commands and outcomes, and of rows. They travel apart: who does not know the second compares the first."""
+    return state_hash[:_DIGEST_BYTES], state_hash[_DIGEST_BYTES:]
 
 
 class AdminAnswer(msgspec.Struct, frozen=True, array_like=True, tag=39):

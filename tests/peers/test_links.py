@@ -91,7 +91,9 @@ async def test_calls_are_answered_by_their_kind(cluster: Cluster) -> None:
         assert office.damaged == [(9, 1)]
         assert await ask(AskStateHash(LogIndex(7))) == (StateHash(b"hash of 7"), b"")
         assert await ask(JudgedState(LogIndex(7), b"x")) == (PeerDone(), b"")
-        assert office.judged == [(7, b"x")]
+        assert await ask(JudgedState(LogIndex(8), b"outcomes", (), b", rows")) == (PeerDone(), b"")
+        assert office.judged == [(7, b"x"), (8, b"outcomes, rows")]
+        assert await ask(AskStateHash(LogIndex(1234567890))) == (StateHash(b"hash of 12345678", rows=b"90"), b"")
         assert await ask(AdminCall("node-ls", b"{}")) == (AdminAnswer(b"node-ls {}"), b"")
         reply, piece = await ask(FetchSnapshot(b"newest", 4096))
         assert isinstance(reply, SnapshotPiece)

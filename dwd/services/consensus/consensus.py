@@ -46,6 +46,7 @@ from dwd.services.consensus.durability import Durability
 from dwd.services.consensus.fresh_reads import FreshReads
 from dwd.services.consensus.membership_view import GroupView
 from dwd.services.consensus.replicas import NOBODY, RESTING_NS, Replicas
+from dwd.services.consensus.row_hashes import RowHashes
 from dwd.services.consensus.snapshotting import Shell, Snapshotting, Steps
 from dwd.services.consensus.standing import Standing
 from dwd.services.consensus.state_hashes import StateHashes
@@ -84,7 +85,8 @@ class Consensus(GroupView):
         self._reach = replicas.reach
         self._durability = Durability(wal, replicas.reach, store, positions, self._needed_from)
         self.reads = FreshReads(node, store, self.standing, self._clock, self._go_on)
-        self.hashes = StateHashes(replicas.hash_entries, self.standing, replicas.calls, node.id)
+        rows = RowHashes(store, replicas.version)
+        self.hashes = StateHashes(replicas.hash_entries, rows, self.standing, replicas.calls, node.id)
         self.hashes.diverged = self._durability.fail
         shell = Shell(node, store, state, self.standing, self._durability)
         steps = Steps(self._write, self._installed, lambda message: self.receive([message]), self.hashes.compare_at)

@@ -1,4 +1,4 @@
-"""Whether all replicas made the same of the log: a hash of each window of it, of commands and outcomes, compared.
+"""Whether all replicas made the same of the log: a hash of each window of it, of commands, outcomes and rows, compared.
 
 A window is hashed by whoever applied all of it since the process began. The leader asks each replica for each window,
 once, as that replica comes to it; and whoever copies its state asks for what the window in hand came to so far, too,
@@ -6,8 +6,8 @@ for a copy hands on what is in it. Where most members agree, whoever has another
 itself, for its state cannot be trusted; the others say so for as long as it is a member. Where there is no majority,
 all that can be done is to say so.
 
-Rows are not hashed: a wrong one is seen when an outcome shows it. Replicas write theirs in batches that end at
-different entries, so rows could only be hashed one by one as they are put, at a cost to every command.
+A hash has two parts. That of commands and outcomes is compared among all; where these agree, that of the rows
+(row_hashes.py) is compared among the replicas of this version, and a verdict still needs most of all members.
 """
 
 from collections import Counter
@@ -21,8 +21,10 @@ from dwd.model.errors import DwError
 from dwd.model.ids import LogIndex, NodeId
 from dwd.namespace.outcomes import Outcome, pack_outcome
 from dwd.ports import ReplicaCalls
+from dwd.services.consensus.row_hashes import RowHashes, are_comparable
 from dwd.services.consensus.standing import Standing
 from dwd.services.timing.beats import next_beat
+from dwd.wire.peer_messages import hash_parts
 
 _KEPT: Final = 128  # windows: more than a log has, so whoever lags by more gets a snapshot
 _MARKS: Final = 64  # in each window: what it came to so far
@@ -34,10 +36,11 @@ _INDEX_BYTES: Final = 8
 class StateHashes:
     """The windows of one replica."""
 
-    def __init__(self, entries: int, standing: Standing, calls: ReplicaCalls, me: NodeId) -> None:
+    def __init__(self, entries: int, rows: RowHashes, standing: Standing, calls: ReplicaCalls, me: NodeId) -> None:
         """A window is so many entries of the log, those of other kinds than commands too."""
         self._entries = entries
         self._mark_entries = max(1, entries // _MARKS)
+        self._rows = rows
         self._standing = standing
         self._calls = calls
         self._me = me
@@ -65,22 +68,29 @@ class StateHashes:
     def forget(self) -> None:
         """What comes next does not follow what came last."""
         self._digest = None
+        self._rows.forget()
 
     def applied(self, index: LogIndex, command: bytes, outcome: Outcome | None) -> None:
         """An entry was applied; without an outcome, if it was no command."""
         place = index % self._entries
         if place == 1:
             self._digest = b""
-        if self._digest is None:
-            return
-        if outcome is not None:
+        if self._digest is not None and outcome is not None:
             at = index.to_bytes(_INDEX_BYTES, "big")
             self._digest = xxh3_128_digest(b"".join((self._digest, at, command, pack_outcome(outcome))))
         if place == 0:
-            _keep(self._windows, index, self._digest, _KEPT)
+            self._keep(self._windows, index, _KEPT)
             self._digest = None
+            self._rows.begin()
         elif place % self._mark_entries == 0:
-            _keep(self._marks, index, self._digest, _MARKS_KEPT)
+            self._keep(self._marks, index, _MARKS_KEPT)
+
+    def _keep(self, digests: dict[LogIndex, bytes], index: LogIndex, most: int) -> None:
+        rows = self._rows.fold()
+        if self._digest is not None:
+            digests[index] = self._digest and self._digest + rows  # before the first command there is nothing to say
+        while len(digests) > most:
+            del digests[next(iter(digests))]
 
     def of(self, end: LogIndex) -> bytes:
         """What the window that ends here, or has a mark here, came to; empty: not known."""
@@ -95,7 +105,7 @@ class StateHashes:
         self._odd |= dict.fromkeys(self._standing.now.members.members.intersection(odd), end)
         self._undecided = []
         mine = self.of(end)
-        if mine and mine != digest:
+        if _differ(mine, digest):
             what = (
                 f"entries {end - (end - 1) % self._entries} to {end} of the log came to {mine.hex()} on node "
                 f"{self._me} and to {digest.hex()} on most others"
@@ -131,7 +141,7 @@ class StateHashes:
     async def _is_settled(self, node: NodeId, end: LogIndex) -> bool:
         """Whether there is no need to ask a replica for this window again."""
         digest = await self._ask(node, end)
-        return digest is not None and (digest in {b"", self.of(end)} or await self._compare(end))
+        return digest is not None and (not _differ(digest, self.of(end)) or await self._compare(end))
 
     async def _ask(self, node: NodeId, end: LogIndex) -> bytes | None:
         """Empty: it will never know; None: it may later."""
@@ -144,7 +154,7 @@ class StateHashes:
         """Whether there is no need to look at this again: all have said what they know, and were told who differs."""
         said = {self._me: self.of(end)} | {node: await self._ask(node, end) for node in self._others}
         found = {node: digest for node, digest in said.items() if digest}
-        told = not found or await self._judge(end, found, len(said))
+        told = not found or await self._judge(end, _contested(found, self.of(end)), len(said))
         return told and None not in said.values()
 
     async def _judge(self, end: LogIndex, found: dict[NodeId, bytes], replicas: int) -> bool:
@@ -173,7 +183,18 @@ class StateHashes:
         return told
 
 
-def _keep(digests: dict[LogIndex, bytes], index: LogIndex, digest: bytes, most: int) -> None:
-    digests[index] = digest
-    while len(digests) > most:
-        del digests[next(iter(digests))]
+def _differ(one: bytes, other: bytes) -> bool:
+    """In a part that both know."""
+    (outcomes, rows), (other_outcomes, other_rows) = hash_parts(one), hash_parts(other)
+    return bool(one and other) and (
+        outcomes != other_outcomes or (are_comparable(rows, other_rows) and rows != other_rows)
+    )
+
+
+def _contested(found: dict[NodeId, bytes], mine: bytes) -> dict[NodeId, bytes]:
+    """What is voted on, and by whom: commands and outcomes, unless all agree on these and rows can be compared."""
+    outcomes = {node: hash_parts(digest)[0] for node, digest in found.items()}
+    if len(set(outcomes.values())) > 1:
+        return outcomes
+    _, rows = hash_parts(mine)
+    return {node: digest for node, digest in found.items() if are_comparable(rows, hash_parts(digest)[1])} or outcomes

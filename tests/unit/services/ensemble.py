@@ -140,7 +140,8 @@ class Machine:
             raft = RaftNode(group, recovery, store.applied_index, self._ensemble.draw)
             state = State(store)
             policy = self._ensemble.policy
-            replicas = Replicas(self, self, BootClock(), shelf, policy, TICK_S, self._ensemble.window, self.reach)
+            window, version = self._ensemble.window, self._ensemble.versions.get(self.id, "")
+            replicas = Replicas(self, self, BootClock(), shelf, policy, TICK_S, window, self.reach, version)
             consensus = Consensus(raft, recovery.positions, wal, store, state, replicas)
             consensus.start()
             self.consensus, self.state, self.failure = consensus, state, None
@@ -179,6 +180,7 @@ class Ensemble:
         self.policy = SnapshotPolicy(entries=1000, trailing=100)
         self.window = 64
         self.machines: dict[int, Machine] = {}
+        self.versions: dict[int, str] = {}  # of the program, where it is another
         self.witnesses: set[int] = set()
         self.cut: set[tuple[int, int]] = set()
         self.seen: deque[Message] = deque(maxlen=100_000)

@@ -48,7 +48,7 @@ REQUESTS: list[wire.PeerRequest] = [
     wire.FetchSnapshot(b"id", 1 << 40),
     wire.LetGo((InodeNumber(7), InodeNumber(8))),
     wire.AskStateHash(LogIndex(4096)),
-    wire.JudgedState(LogIndex(4096), b"d" * 32, (NodeId(1), NodeId(5))),
+    wire.JudgedState(LogIndex(4096), b"d" * 32, (NodeId(1), NodeId(5)), b"r" * 24),
     wire.AdminCall("node-ls", b"\x80"),
     wire.RenewRequest(b"csr"),
     wire.AuthorityRequest(),
@@ -65,7 +65,7 @@ REPLIES: list[wire.PeerReply] = [
     wire.Accepted(),
     wire.NotLeading(NodeId(2)),
     wire.SnapshotPiece((1 << 64) - 1),
-    wire.StateHash(b"d" * 32),
+    wire.StateHash(b"d" * 32, rows=b"r" * 24),
     wire.AdminAnswer(b"\x80"),
     wire.Renewed(b"certificate"),
     wire.AuthorityAnswer(b"certificate"),
@@ -142,8 +142,8 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v6.2.txt").read_text().splitlines()
-    unstamped, _ = sorted(set((GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines()) - set(said))  # and traced
+    assert said == (GOLDEN / "peer_messages_v6.3.txt").read_text().splitlines()
+    (unstamped,) = (line for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines() if "Forward" in line)
     assert wire.decode_peer_request(bytes.fromhex(unstamped.removeprefix("Forward "))) == REQUESTS[0]
     before = (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
     (grown,) = set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) - set(before)
@@ -172,13 +172,16 @@ def test_heartbeats_have_only_grown() -> None:
     assert [wire.decode_raft(wire.encode_peer(message)) for message in (LENDING, ASKING)] == [LENDING, ASKING]
 
 
-def test_what_replicas_say_of_hashes_has_only_grown() -> None:
+@pytest.mark.parametrize(("version", "odd"), [("6", ()), ("6.1", (NodeId(1), NodeId(5)))])
+def test_what_replicas_say_of_hashes_has_only_grown(version: str, odd: tuple[NodeId, ...]) -> None:
     """What is said without what was added is understood."""
-    now = (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines()
-    old = dict(line.split() for line in (GOLDEN / "peer_messages_v6.txt").read_text().splitlines() if line not in now)
-    assert old.keys() == {"JudgedState", "StateHash"}
+    now = (GOLDEN / "peer_messages_v6.3.txt").read_text().splitlines()
+    before = (GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()
+    old = dict(line.split() for line in before if line not in now)
+    assert old.keys() - {"Forward", "Traced"} == {"JudgedState", "StateHash"}
     assert wire.decode_peer_reply(bytes.fromhex(old["StateHash"])) == wire.StateHash(b"d" * 32)
-    assert wire.decode_peer_request(bytes.fromhex(old["JudgedState"])) == wire.JudgedState(LogIndex(4096), b"d" * 32)
+    judged = wire.decode_peer_request(bytes.fromhex(old["JudgedState"]))
+    assert judged == wire.JudgedState(LogIndex(4096), b"d" * 32, odd)
 
 
 def test_a_version_only_adds() -> None:

@@ -8,13 +8,13 @@ import pytest
 import trio
 
 from dwd.model.checks import InvariantViolated
-from dwd.model.ids import Epoch, LogIndex, NodeId
+from dwd.model.ids import Epoch, InodeNumber, LogIndex, NodeId
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.namespace.outcomes import Done, Outcome
 from dwd.raft.configuration import ChangeKind, MemberChange
 from dwd.raft.types import Append
 from dwd.services.consensus.state_hashes import StateHashes
-from tests.unit.services.ensemble import Ensemble
+from tests.unit.services.ensemble import Ensemble, Machine
 
 WINDOW = 1024  # entries; a mark each 16
 
@@ -145,3 +145,84 @@ async def test_what_is_compared_is_not_asked_again(ensemble: Ensemble, monkeypat
     monkeypatch.setattr(leader, "state_hash", asked)
     await leader.running.hashes.compare_at(LogIndex(0))
     asked.assert_not_called()
+
+
+def _write_a_wrong_row(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With each command from now on, and no outcome shows it."""
+    state = machine.state
+    assert state is not None
+    put_volume = state.put_volume
+
+    def wrongly() -> None:
+        put_volume()
+        state.put_orphan(InodeNumber(77))
+
+    monkeypatch.setattr(state, "put_volume", wrongly)
+
+
+async def _three_in_a_window(ensemble: Ensemble) -> None:
+    ensemble.window, ensemble.policy = 64, SnapshotPolicy()
+    await ensemble.make(3)
+    await ensemble.write(64)
+    await ensemble.equal()
+
+
+async def _compare_the_window(ensemble: Ensemble) -> None:
+    """By every replica."""
+    await ensemble.write(64)
+    running = [machine.running for machine in ensemble.machines.values()]
+    await ensemble.until(lambda: all(one.applied >= 128 for one in running))
+    for one in running:
+        await one.hashes.compare_at(LogIndex(128))
+
+
+@pytest.mark.parametrize("number", [1, 3])
+async def test_a_wrong_row_is_seen(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+    """Though every outcome is right."""
+    await _three_in_a_window(ensemble)
+    odd = ensemble.machines[number]
+    _write_a_wrong_row(odd, monkeypatch)
+    await _compare_the_window(ensemble)
+    await ensemble.until(lambda: odd.failure is not None, 5)
+    assert "entries 65 to 128" in str(odd.failure)
+    assert [machine for machine in ensemble.machines.values() if machine.failure] == [odd]
+
+
+@pytest.mark.parametrize("number", [1, 3])
+@pytest.mark.parametrize("hashes_rows", [False, True])
+async def test_another_version_is_not_judged_by_its_rows(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, number: int, hashes_rows: bool
+) -> None:
+    """In a rolling upgrade: it may write them in other bytes, or hash none. Nobody ends, and nobody is alarmed."""
+    ensemble.versions[number] = "another"
+    await _three_in_a_window(ensemble)
+    other = ensemble.machines[number]
+    if not hashes_rows:
+        monkeypatch.setattr(other.running.hashes._rows, "fold", lambda: b"")
+    _write_a_wrong_row(other, monkeypatch)
+    await _compare_the_window(ensemble)
+    await ensemble.write(1)
+    assert all(one.running.hashes.of(LogIndex(128)) for one in ensemble.machines.values())
+    assert not any(one.failure or one.running.hashes.problems for one in ensemble.machines.values())
+
+
+async def test_another_version_has_a_vote_on_outcomes(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without it the two others would have no majority."""
+    ensemble.versions[2] = "another"
+    await _three_in_a_window(ensemble)
+    odd = ensemble.machines[3]
+    monkeypatch.setattr(odd.running.hashes, "applied", _wrong_at(100, odd.running.hashes))
+    await _compare_the_window(ensemble)
+    await ensemble.until(lambda: odd.failure is not None)
+    assert [machine for machine in ensemble.machines.values() if machine.failure] == [odd]
+
+
+async def test_a_verdict_on_rows_needs_most_of_all(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two of one version that differ are said to, and both go on."""
+    ensemble.versions[2] = "another"
+    await _three_in_a_window(ensemble)
+    _write_a_wrong_row(ensemble.machines[3], monkeypatch)
+    await _compare_the_window(ensemble)
+    assert "none has a majority" in ensemble.machines[1].running.hashes.problems[0]
+    await ensemble.write(1)
+    assert not any(machine.failure for machine in ensemble.machines.values())
