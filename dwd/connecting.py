@@ -366,7 +366,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, led: ClusterS
     changed = (peering.nodes_changed, authority_changed, regions_changed)
     watching = Watching(serving.mounts, serving.orphans, roster, *changed)
     consensus.on_applied.append(watching.applied)
-    consensus.on_applied += abroad.on_applied
+    consensus.on_applied += (*abroad.on_applied, led.cluster.lives.applied)
     consensus.on_replaced.append(watching.replaced)
     beginning.attach()
     roster.call()

@@ -35,6 +35,7 @@ from dwd.namespace.nodes import node_named
 from dwd.ports import WallClock
 from dwd.services.cluster.cluster_ports import Listening
 from dwd.services.cluster.membership_plan import takes_witness
+from dwd.services.cluster.token_lives import TokenLives
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
@@ -46,6 +47,7 @@ _LIFE_OFF_MAX: Final = 0.1  # the share of a token's life by which clocks may ma
 _NEVER_MADE: Final = (
     "this cluster has no such token: it was never made here, has expired, or is void since the authority was changed"
 )
+_EXPIRED: Final = "the token has expired"
 _ROTATING: Final = "the cluster's authority is being changed (`dwd ca status`), and tokens of before are void"
 
 
@@ -57,6 +59,11 @@ class Cluster:
     metadata: Metadata
     clock: WallClock
     listening: Listening
+    lives: TokenLives = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        """No token is measured yet."""
+        self.lives = TokenLives(self.metadata.state)
 
     # ---- who belongs to it ----
 
@@ -153,6 +160,8 @@ class Cluster:
             raise NotPermitted("this node is a witness, and takes nobody in: ask another")
         hashed, key = token_hash(request.secret), issuer.key_of(request.csr)
         await self._look_for_token(hashed)
+        if self.lives.is_over(hashed):
+            raise BadToken(_EXPIRED)
         if request.witness:
             await self._check_use_for_witness(request.name)
         place = (request.name, request.address, request.region, request.zone, request.rack)
@@ -235,7 +244,7 @@ def _declined(refusal: NamespaceRefusal, request: JoinRequest) -> Refusal:
         case errno.EKEYREJECTED:
             return BadToken(f"{_ROTATING}: make a new one when that is done")
         case errno.ETIME:
-            return BadToken("the token has expired")
+            return BadToken(_EXPIRED)
         case errno.EALREADY:
             return BadToken("the token was used before: each lets one node in")
         case errno.EEXIST:

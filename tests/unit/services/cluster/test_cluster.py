@@ -4,6 +4,7 @@ from typing import cast
 
 import pytest
 from msgspec.structs import replace
+from trio.testing import MockClock
 
 from dwd.codec.join_token import SECRET_BYTES, decode_token, token_hash
 from dwd.codec.node_settings import NodeSettings
@@ -22,7 +23,7 @@ from dwd.model.errors import (
 from dwd.model.ids import LogIndex
 from dwd.model.limits import NODES_MAX, TOKENS_MAX
 from dwd.model.units import NS_PER_S
-from dwd.namespace.commands import AdvanceRotation, BeginRotation, Operation, PutToken, UseToken
+from dwd.namespace.commands import AdvanceRotation, BeginRotation, Command, Operation, PutToken, UseToken
 from dwd.namespace.outcomes import Done, Refused
 from dwd.services.cluster.cluster import TOKEN_S_MAX, Cluster
 from dwd.services.metadata.metadata import Metadata
@@ -120,6 +121,21 @@ async def test_a_token_lasts_by_the_clock_of_the_leader(off_s: int, monkeypatch:
     report = await scene.cluster.create_token("", 60.0)
     assert report.expires == scene.volume.now // NS_PER_S + 60
     assert (await scene.join(decode_token(report.token).secret)).node == TWO
+
+
+async def test_a_clock_that_is_behind_prolongs_no_token(autojump_clock: MockClock) -> None:
+    """The time of the log stands here. Who has used its token in time may ask again later."""
+    scene = Scene()
+    await scene.cluster.announce(SETTINGS)
+    used, unused = await scene.secret(60), await scene.secret(60)
+    for operation in scene.metadata.performed:
+        scene.cluster.lives.applied(Command(scene.volume.now, operation), Done())
+    autojump_clock.jump(59)
+    accepted = await scene.join(used)
+    autojump_clock.jump(2)
+    assert await scene.join(used) == accepted
+    with pytest.raises(BadToken, match="has expired"):
+        await scene.join(unused, "c")
 
 
 async def test_joining() -> None:
