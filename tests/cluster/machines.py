@@ -29,6 +29,7 @@ from dwd.wire.admin import SOCKET_NAME, Failed
 from dwd.wire.verbs import STATISTICS, STOP, StatisticsRequest, StopRequest
 from tests.cluster.disks import SmallDisk
 from tests.cluster.networks import Networks
+from tests.cluster.own_clock import set_clock
 from tests.mount.volume import (
     asked,
     dwd,
@@ -174,6 +175,10 @@ class Machine:
         """The report of a verb."""
         return asked(self.data, verb, *arguments, check=check)
 
+    def health_codes(self) -> set[str]:
+        """What `dwd health` finds."""
+        return {row["code"] for row in self.ask("health", check=False)["codes"]}
+
     def token(self) -> str:
         """Let one more node join."""
         token: str = self.ask("token create")["token"]
@@ -223,12 +228,16 @@ class Cluster:
     root: Path
     machines: list[Machine] = attrs.field(factory=list)
     networks: Networks | None = None  # None: all of them on the loopback
+    own_clocks: bool = False  # each daemon has one, which is right until it is set
 
     def machine(self) -> Machine:
         """One more, of which nothing is made yet."""
         made = Machine(self.root, f"n{len(self.machines) + 1}", free_port())
         if self.networks is not None:
             made.network, made.host = self.networks.add()
+        if self.own_clocks:
+            made.clock = self.root / f"{made.name}.clock"
+            set_clock(made.clock, 0)
         self.machines.append(made)
         return made
 

@@ -13,6 +13,8 @@ import time
 from pathlib import Path
 from typing import Final
 
+from dwd.adapters.wall_clock import FileClock
+
 _offset: Final = struct.Struct("<q")
 
 
@@ -27,8 +29,9 @@ def set_clock(path: Path, offset_ns: int) -> None:
 def _have_own_clock(path: Path) -> None:
     with path.open("rb") as file:
         shown = mmap.mmap(file.fileno(), _offset.size, prot=mmap.PROT_READ)
-    machine = time.time_ns
+    machine, of_files = time.time_ns, FileClock.now_ns
     time.time_ns = lambda: machine() + int(_offset.unpack_from(shown)[0])
+    FileClock.now_ns = lambda self: of_files(self) + int(_offset.unpack_from(shown)[0])  # type: ignore[method-assign]
 
 
 if __name__ == "__main__":

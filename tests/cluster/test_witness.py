@@ -44,7 +44,7 @@ def test_two_nodes_and_a_witness(clusters: Callable[[], Cluster]) -> None:
     wait_until(lambda: _may_stop(second, witness), "the witness may stop")
     witness.kill()
     durably(second.path / "after", before)
-    wait_until(lambda: "DWFS_NODE_UNREACHABLE" in _codes(second), "the witness is missed")
+    wait_until(lambda: "DWFS_NODE_UNREACHABLE" in second.health_codes(), "the witness is missed")
     witness.serve()
     _follows_a_new_authority(second, witness)
     assert second.ask("node remove", witness.name)["standing"] == "removed"
@@ -59,7 +59,7 @@ def _is_no_full_node(cluster: Cluster, witness: Machine) -> None:
     mounted = run(sys.executable, "-m", "dwfs", "mount", "--data", witness.data, witness.path, check=False)
     assert mounted.returncode
     assert "is a witness, and takes no mounts" in mounted.stderr
-    wait_until(lambda: not _codes(witness), "the witness finds nothing wrong")
+    wait_until(lambda: not witness.health_codes(), "the witness finds nothing wrong")
 
 
 def _follows_a_new_authority(by: Machine, witness: Machine) -> None:
@@ -73,7 +73,3 @@ def _follows_a_new_authority(by: Machine, witness: Machine) -> None:
 
 def _may_stop(by: Machine, *machines: Machine) -> bool:
     return bool(by.ask("node ok-to-stop", *(machine.name for machine in machines), check=False).get("ok"))
-
-
-def _codes(machine: Machine) -> set[str]:
-    return {row["code"] for row in machine.ask("health", check=False)["codes"]}

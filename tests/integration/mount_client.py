@@ -174,6 +174,10 @@ class MountClient:
             raise Refused(answer.reply)
         return answer
 
+    def has_answer(self, correlation: int) -> bool:
+        """Whether it has come while another was waited for."""
+        return correlation in self._answers
+
     def answer_to(self, correlation: int) -> Answer:
         """Wait for an answer; others are kept. Raises ConnectionError when the daemon hangs up."""
         while correlation not in self._answers:
