@@ -7,6 +7,7 @@ A script is a sequence of blocks: comment lines with #, one command, a line ----
     tick N [TIMES]                      let time pass for N, which then acts
     propose N DATA... | flood N COUNT | change N WHAT=NODE... | transfer N TO | read N
     turn N | deliver [A->B]... | lose [A->B]... | settle
+    begin N | finish N                  N's disk takes its time with what is ready: N hears, and does nothing
     isolate N... | heal | restart N | snapshot N | compact N INDEX | report N ABOUT ok|failed|unreachable
     status | log N | quiet | loud       quiet: print nothing until loud
 
@@ -166,6 +167,7 @@ class Interaction:
         self.cluster = Cluster(1)
         self.printed: list[str] = []
         self.is_quiet = False
+        self.writing: dict[int, Ready] = {}
 
     def run(self, command: str) -> tuple[str, ...]:
         """One command; what it printed."""
@@ -240,8 +242,23 @@ class Interaction:
 
     def do_turn(self, number: str) -> None:
         """Let a node do what is ready."""
+        if int(number) in self.writing:
+            return
         for ready in self.cluster.turn(int(number)):
             self.printed += show_ready(int(number), ready)
+
+    def do_begin(self, number: str) -> None:
+        """Give a node's disk what is ready; it is not done before `finish`."""
+        ready = self.cluster[int(number)].ready()
+        assert ready is not None
+        self.writing[int(number)] = ready
+        self.printed += show_ready(int(number), ready)
+
+    def do_finish(self, number: str) -> None:
+        """The disk has done; the node does not act on what came meanwhile yet."""
+        member = self.cluster.members[int(number)]
+        self.cluster.network += member.perform(self.writing.pop(int(number)))
+        self.printed.append(f"{number} has written up to {member.node.log.written}")
 
     def do_deliver(self, *ways: str) -> None:
         """Bring messages, all or those of these ways; the receivers do not act yet."""
