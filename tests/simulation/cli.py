@@ -87,6 +87,7 @@ class Totals:
                 "changes": report.changes,
                 "changes while cut": report.changes_while_cut,
                 "seeds with several changes while cut": int(report.changes_while_cut > 1),
+                "seeds with every kind of fault": int(not report.lacking),
             }
         )
         self.happened.update(report.happened)
@@ -123,6 +124,8 @@ def _print(report: Report, *, as_json: bool) -> None:
         f"answered={report.answered} changes={report.changes} while cut={report.changes_while_cut} "
         f"healed in={report.healed_in} state={report.digest:016x} {happened}"
     )
+    if report.lacking:
+        _say(f"   without: {', '.join(report.lacking)}")
 
 
 def _say(text: str) -> None:

@@ -13,6 +13,7 @@ from tests.simulation.options import TICK, Options
 from tests.simulation.world import World
 
 _STRAGGLE: Final = 40 * TICK  # a straggler may come this late
+_EASED_DROP: Final = 0.02
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(Message)
@@ -61,6 +62,10 @@ class Network:
     def is_cut(self, links: set[tuple[int, int]]) -> bool:
         """Whether this very cut is in force."""
         return self._cut is links
+
+    def ease(self) -> None:
+        """From now on a leader can get something done."""
+        self._drop, self._delay = min(self._drop, _EASED_DROP), min(self._delay, TICK // 2)
 
     def heal(self) -> None:
         """From now on everything arrives, once and soon. What is under way still comes when it comes."""

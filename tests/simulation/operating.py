@@ -15,8 +15,9 @@ from tests.simulation.network import Network
 from tests.simulation.options import Options
 from tests.simulation.world import World
 
-_MACHINES_MAX: Final = 12  # in the life of one cluster
+_MACHINES_MAX: Final = 12  # in the life of one cluster; three times as many once it is urged
 _VOTERS_MAX: Final = 7
+_URGED: Final = 20  # in a hundred ticks: changes, transfers and snapshots, while the seed lacks something
 
 
 class Spawn(Protocol):
@@ -56,16 +57,24 @@ class Operator:
         self._spawn = spawn
         self._chance = world.chance("operator")
         self._proposed: list[_Change] = []
+        self._machines_max = _MACHINES_MAX
         self._first = frozenset(NodeId(number) for number in machines)
 
-    def work(self) -> None:
-        """One tick of the world."""
-        random = self._chance.random
-        if random() < self._options.conf_changes / 100:
+    @property
+    def owed(self) -> list[str]:
+        """What it has not brought about yet."""
+        done = {"change": self.changes, "transfer": self._world.happened["transfer"]}
+        return [name for name, count in done.items() if not count]
+
+    def work(self, *, urged: bool) -> None:
+        """One tick of the world. `urged`: the seed lacks something, perhaps a group large enough to lose a disk."""
+        random, least = self._chance.random, _URGED * urged
+        self._machines_max = _MACHINES_MAX * (3 if urged else 1)
+        if random() < max(self._options.conf_changes, least) / 100:
             self._ask(self._change)
-        if random() < self._options.transfers / 100:
+        if random() < max(self._options.transfers, least) / 100:
             self._ask(self._transfer)
-        if random() < self._options.snapshots / 100:
+        if random() < max(self._options.snapshots, least) / 100:
             self._snapshot()
         if random() < 0.01:
             self._shut_down()
@@ -156,7 +165,7 @@ class Operator:
         """Nodes for most voters: the old and the new need not have a majority in common."""
         count = self._chance.randint(1, len(before.voters))
         going = self._chance.sample(before.voters, count)
-        room = _MACHINES_MAX - len(self._machines)
+        room = self._machines_max - len(self._machines)
         coming = [node for node in before.learners if self._sound(node)][:count]
         coming += [NodeId(self._spawn(witness=False).id) for _ in range(min(room, count - len(coming)))]
         changes = [MemberChange(ChangeKind.VOTER, node) for node in coming]
@@ -178,7 +187,7 @@ class Operator:
             return MemberChange(kind, node)
         if kind is ChangeKind.LEARNER and chance.random() < 0.4:
             return MemberChange(kind, chance.choice(before.voters))  # a demotion
-        if len(self._machines) >= _MACHINES_MAX:
+        if len(self._machines) >= self._machines_max:
             return None
         return MemberChange(kind, NodeId(self._spawn(witness=kind is ChangeKind.WITNESS).id))
 

@@ -1,7 +1,7 @@
 """What a seed decides before anything happens: the cluster's shape and how bad its world is.
 
-Every kind of fault may occur in every seed; a seed draws how often, and for some of them never. Times are in units of
-the virtual clock, TICK of them to a node's tick; rates are events in a hundred ticks of the whole cluster.
+Every kind of fault is in every seed; a seed draws how often. One with the rate 0 comes once (weather.py). Times are in
+units of the virtual clock, TICK of them to a node's tick; rates are events in a hundred ticks of the whole cluster.
 """
 
 import random
@@ -20,7 +20,7 @@ class Options:
     voters: int
     clients: int
     keys: int
-    ticks: int  # of the phase with faults
+    ticks: int  # of the phase with faults, at least
 
     drop: float
     double: float
@@ -68,17 +68,17 @@ class Options:
     def drawn(cls, seed: int, chance: random.Random) -> "Options":
         """Some worlds are calm, some are not."""
         pick = chance.choice
-        drift = pick((0, 0.05, 0.5))
+        drift = pick((0.001, 0.05, 0.5))
         return cls(
             seed=seed,
             voters=pick((1, 2, 3, 3, 3, 3, 4, 5, 5)),
             clients=pick((2, 4, 6)),
             keys=pick((1, 3, 6)),
             ticks=pick((300, 450, 600)),
-            drop=pick((0, 0.02, 0.1, 0.3)),
-            double=pick((0, 0.05, 0.2)),
+            drop=pick((0.005, 0.02, 0.1, 0.3)),
+            double=pick((0.005, 0.05, 0.2)),
             delay=pick((10, 50, 150, 500)),
-            straggle=pick((0, 0.01, 0.05)),
+            straggle=pick((0.003, 0.01, 0.05)),
             partitions=pick((0, 2, 4, 8)),
             at_leaders=pick((0, 0.5)),
             one_way=pick((0, 0.4)),

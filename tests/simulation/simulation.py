@@ -23,6 +23,7 @@ from tests.simulation.weather import Weather
 from tests.simulation.world import World
 
 LIVENESS_TICKS: Final = 400  # after healing, all must have caught up within so many
+_OVERTIME_TICKS: Final = 1000  # of the phase with faults, at most, for the kinds that have not happened yet
 _SPELL_TICKS: Final = 90  # of sparing nodes: nobody asks for anything in two thirds of each
 _SETTLE_TICKS: Final = 60  # what was sent before may still arrive, and retries run out
 
@@ -45,6 +46,7 @@ class Report:
     changes_while_cut: int
     healed_in: int  # ticks from the healing until all had caught up
     happened: dict[str, int]
+    lacking: tuple[str, ...]  # kinds of faults that could not be brought about
     digest: int
     trace: tuple[str, ...]
 
@@ -73,13 +75,26 @@ class Cluster:
         self._chance = self.world.chance("load")
         self._serve()
 
+    @property
+    def lacking(self) -> tuple[str, ...]:
+        """What is to be in every seed, and has not happened in this one."""
+        return (*self.weather.owed, *self.operator.owed)
+
     def endure(self) -> None:
-        """The phase with faults."""
-        for tick in range(self.options.ticks):
+        """The phase with faults: it goes on until there was one of every kind.
+
+        Some need a leader that gets something done, or a group that can spare a disk: so the world is milder by then.
+        """
+        for tick in range(self.options.ticks + _OVERTIME_TICKS):
+            is_overtime = tick >= self.options.ticks
+            if is_overtime:
+                if not self.lacking:
+                    return
+                self.network.ease()
             lull = self.options.sparing and tick % _SPELL_TICKS >= _SPELL_TICKS // 3
             self._begin_operations(0 if lull else self.options.proposals)
-            self.weather.blow()
-            self.operator.work()
+            self.weather.blow(only_owed=is_overtime)
+            self.operator.work(urged=is_overtime)
             if self.network.partitioned:
                 self.operator.note_cut()
             if self.options.probes and not lull:
@@ -245,6 +260,7 @@ def _report(cluster: Cluster, failure: str, healed_in: int, undecided: int) -> R
         changes_while_cut=cluster.operator.changes_while_cut,
         healed_in=healed_in,
         happened=dict(sorted(world.happened.items())),
+        lacking=cluster.lacking,
         digest=checkers.last_digest,
         trace=tuple(world.lines or ()),
     )

@@ -58,11 +58,12 @@ def test_a_few_seeds() -> None:
 
 @pytest.mark.slow
 def test_what_should_happen_happens() -> None:
-    """Every fault, every way to read and several changes under a partition occur: else the rest proves little."""
+    """Every fault is in each seed; every way to read, and changes under a partition, occur: else all proves little."""
     reports = [simulate(seed) for seed in range(80)]
     assert_well(reports)
     happened = sum((Counter(report.happened) for report in reports), Counter[str]())
     assert set(happened) >= {*_FAULTS, *_PATHS}
+    assert [(report.seed, report.lacking) for report in reports if report.lacking] == []
     assert sum(report.changes_while_cut > 1 for report in reports) >= len(reports) // 10
     assert sum(report.terms > 3 for report in reports) > len(reports) // 2
     assert all(report.answered > 0 for report in reports)

@@ -1,9 +1,12 @@
 """The faults: every tick of the world a few dice are thrown. What could not be survived is not done.
 
-A node's disk may be lost for good (wiped, or rotten) only while the others can go on without it: the operator says so.
+Whatever the dice say, each kind of fault is due at a tick that the seed draws, and is tried from then on until it has
+happened. A node's disk may be lost for good (wiped, or rotten) only while the others can go on without it: the
+operator says so.
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from dwd.raft.node import Role
@@ -31,6 +34,8 @@ class Weather:
         self.calm = False
         self._dice: list[tuple[str, float, Callable[[], bool]]] = [
             ("partition", options.partitions, self._partition),
+            ("one-way partition", 0, partial(self._partition, one_way=True)),
+            ("flapping partition", 0, partial(self._partition, flapping=True)),
             ("power cut", options.power_cuts, self._power_cut),
             ("kill", options.kills, self._kill),
             ("pause", options.pauses, self._pause),
@@ -41,12 +46,19 @@ class Weather:
             ("rotten snapshot", options.rot, self._rot_snapshot),
             ("wipe", options.wipes, self._wipe),
         ]
+        self._due = {name: TICK * self._chance.randrange(options.ticks) for name, _, _ in self._dice}
 
-    def blow(self) -> None:
+    @property
+    def owed(self) -> list[str]:
+        """The kinds of faults that have not happened yet."""
+        return [name for name in self._due if name not in self._world.happened]
+
+    def blow(self, *, only_owed: bool) -> None:
         """One tick of the world."""
         random = self._chance.random
         for name, rate, act in self._dice:
-            if rate and random() < rate / 100 and act():
+            is_due = name not in self._world.happened and self._world.now >= self._due[name]
+            if (is_due or (not only_owed and random() < rate / 100)) and act():
                 self._world.happened[name] += 1
                 if self._world.tracing:
                     self._world.say(f"-- {name}")
@@ -61,7 +73,7 @@ class Weather:
     def _time(self) -> int:
         return TICK * self._chance.choice((1, 3, 12, 40))
 
-    def _partition(self) -> bool:
+    def _partition(self, *, one_way: bool = False, flapping: bool = False) -> bool:
         """Cut the nodes in two, in both directions or in one; some cuts come and go."""
         ids = [machine.id for machine in self._machines.values() if not machine.lost]
         if len(ids) < 2:
@@ -71,14 +83,14 @@ class Weather:
         alone = self._pick()
         if alone is not None and chance.random() < self._options.at_leaders:
             island = {alone.id}
-        outward_only = chance.random() < self._options.one_way
+        outward_only = one_way or chance.random() < self._options.one_way
         links = {
             (one, other)
             for one in ids
             for other in ids
             if (one in island) != (other in island) and (one in island or not outward_only)
         }
-        flaps = _FLAPS if chance.random() < self._options.flapping else 0
+        flaps = _FLAPS if flapping or chance.random() < self._options.flapping else 0
         self._network.cut(links)
         self._world.after(self._time(), self._mend, links, flaps)
         return True
