@@ -42,7 +42,8 @@ from dwd.wire.region_messages import (
 )
 
 PEER_PROTOCOL_LEAST: Final = 1
-PEER_PROTOCOL_MOST: Final = 6  # 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests
+# 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests; 7: levels Quorum and Strong
+PEER_PROTOCOL_MOST: Final = 7
 TRACED_SINCE: Final = 3
 _DIGEST_BYTES: Final = 16
 

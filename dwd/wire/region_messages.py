@@ -68,6 +68,7 @@ class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """The sending region has the other's feed up to here, durably: it is not kept for it any more -> PeerDone."""
 
     index: LogIndex
+    homes: tuple[tuple[RealmId, int, RegionId], ...] = ()  # realms that others have taken over: epoch, and home
 
 
 class BeginSync(msgspec.Struct, frozen=True, array_like=True, tag=20):

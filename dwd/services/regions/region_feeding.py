@@ -14,15 +14,16 @@ import trio
 import xxhash
 
 from dwd.codec.memory import Buffer
-from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo, SegmentLost, Unreachable
+from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo, Overloaded, SegmentLost, Unreachable
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
-from dwd.namespace import outbox, region_rows, witnessing
+from dwd.namespace import merging, outbox, region_rows, witnessing
 from dwd.namespace.commands import Command, FileData, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.realms import is_changed_here
+from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Acked
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader
@@ -76,6 +77,11 @@ def _size(row: OutboxRecord) -> int:
         return 0
     inline = sum(len(raw) for file in operation.files for _, raw in file.inline)
     return inline + (0 if operation.segment is None else operation.segment.length)
+
+
+def _counts_words(realm: RealmRecord) -> bool:
+    """Whether its changes are acknowledged by what others say, and are void there if it has another home."""
+    return realm.level >= GeoLevel.QUORUM and not realm.merges
 
 
 class Feeding:
@@ -150,10 +156,24 @@ class Feeding:
             yield Shipped(index, row.time, row.operation, row.seen, row.meant)
 
     async def acked(self, region: RegionId, request: TellAcked) -> None:
-        """What all regions have need not be kept."""
+        """What all regions have need not be kept.
+
+        Raises Overloaded: it knows of a home in our place, and has passed our changes over. Were its word logged before
+        we have heard of that home, they would be acknowledged.
+        """
+        if self._is_deposed(request):
+            raise Overloaded("another region has taken its place as a home, and it has not heard of that yet")
         record = region_rows.find_region(self._metadata.state, region)
         if record is not None and record.acked < request.index:
             await self._metadata.perform(Acked(region, request.index))
+
+    def _is_deposed(self, request: TellAcked) -> bool:
+        state = self._metadata.state
+        if merging.copied_from(state):
+            return False  # the whole sync by which we would hear of it waits for such words
+        me, realms = state.volume.region, region_rows.realms(state)
+        mine = {one.id: one.epoch for one in realms.values() if one.home == me and _counts_words(one)}
+        return any(home != me and (epoch, home) > (mine[one], me) for one, epoch, home in request.homes if one in mine)
 
     async def segment(self, request: FetchSegment) -> tuple[SegmentBytes, Buffer]:
         """The bytes that a command names. Raises NothingToDo: it is not kept here any more; SegmentLost."""

@@ -263,6 +263,11 @@ class RegionPuller:
         named = self._metadata.state.names_segment
         await self._segments.abandon(segment for segment in segments if not named(segment.id))
 
+    def _other_homes(self) -> tuple[tuple[RealmId, int, RegionId], ...]:
+        """Of which that region may take itself for the home still."""
+        realms = region_rows.realms(self._metadata.state).values()
+        return tuple((one.id, one.epoch, one.home) for one in realms if one.former and one.home != self._region)
+
     async def _acknowledge(self) -> None:
         """Say what is here for good; at first what was here before, for nobody may have heard of it."""
         acked = LogIndex(0)
@@ -272,9 +277,10 @@ class RegionPuller:
             if is_given_up(self._metadata.state, self._region):
                 await trio.sleep(_GIVEN_UP_S)
             elif record is not None and not record.torn and record.applied > acked:
+                word = TellAcked(record.applied, self._other_homes())
                 await self._metadata.barrier()
                 with suppress(DwError):
-                    reply, _ = await self._way.calls.ask(self._region, TellAcked(record.applied), _ANSWER_S_MAX)
+                    reply, _ = await self._way.calls.ask(self._region, word, _ANSWER_S_MAX)
                     acked = record.applied if isinstance(reply, PeerDone) else acked
                 await trio.sleep(self._acks_s if acked == record.applied else _ACKS_S)
             else:

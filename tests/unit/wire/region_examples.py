@@ -40,7 +40,7 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.AskFeed(LogIndex(7), 10.0, 5, RegionId(3)),
     wire.FetchSegment(LogIndex(8)),
     wire.AskRegions((_REGION,)),
-    wire.TellAcked(LogIndex(9)),
+    wire.TellAcked(LogIndex(9), ((RealmId(0), 3, RegionId(1)),)),
     wire.BeginSync(),
     wire.AskSync(1 << 60, _WANTED),
     wire.CloseRealm(RealmId(0), 1),

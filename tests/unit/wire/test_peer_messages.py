@@ -39,6 +39,9 @@ SINCE_5: dict[str, dict[str, object]] = {  # what the examples say that earlier 
     "SyncBegun": {},
     "Feed": {"everywhere": 0},
 }
+SINCE_7: dict[str, dict[str, object]] = {
+    "TellAcked": {"homes": ()},
+}
 GOLDEN = Path(__file__).parents[2] / "golden"
 VOLUME = VolumeId(b"v" * 16)
 HELLO = wire.PeerHello(1, 2, VOLUME, NodeId(3), wire.Purpose.CALLS)
@@ -142,7 +145,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v6.3.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v7.txt").read_text().splitlines()
     (unstamped,) = (line for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines() if "Forward" in line)
     assert wire.decode_peer_request(bytes.fromhex(unstamped.removeprefix("Forward "))) == REQUESTS[0]
     before = (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
@@ -159,6 +162,19 @@ def test_what_earlier_versions_say() -> None:
     assert old.keys() == SINCE_5.keys()
     for name, absent in SINCE_5.items():
         decode = wire.decode_peer_reply if name in {"Feed", "RegionAccepted", "SyncBegun"} else wire.decode_peer_request
+        assert decode(bytes.fromhex(old[name])) == msgspec.structs.replace(
+            examples[name], **absent | SINCE_7.get(name, {})
+        )
+
+
+def test_what_regions_say_has_only_grown() -> None:
+    """What version 6 says is understood as it was meant."""
+    now = (GOLDEN / "peer_messages_v7.txt").read_text().splitlines()
+    examples = {type(message).__name__: message for message in (*REQUESTS, *REPLIES)}
+    old = dict(line.split() for line in (GOLDEN / "peer_messages_v6.3.txt").read_text().splitlines() if line not in now)
+    assert old.keys() == SINCE_7.keys()
+    for name, absent in SINCE_7.items():
+        decode = wire.decode_peer_reply if name == "Feed" else wire.decode_peer_request
         assert decode(bytes.fromhex(old[name])) == msgspec.structs.replace(examples[name], **absent)
 
 

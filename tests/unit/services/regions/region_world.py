@@ -1,29 +1,40 @@
 """Several regions in one process, each with what acknowledges and what fails over; their wires can be cut."""
 
-from collections.abc import AsyncIterator, Collection
-from contextlib import asynccontextmanager
+import stat
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from itertools import permutations
 from typing import cast
 
 import attrs
 import trio
 from msgspec.structs import replace
 
+from dwd.geo.lagging import Staleness
 from dwd.model.errors import Unreachable
+from dwd.model.ids import ROOT
+from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.namespace import region_rows, witnessing
-from dwd.namespace.commands import Command, Operation, Replicate
+from dwd.namespace.commands import Command, MakeNode, Operation, Replicate
 from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Acked
 from dwd.ports import RegionCalls
+from dwd.services.files.reading import FileReader
+from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.fail_over import FailOver
+from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_levels import Levels
-from dwd.wire.region_messages import AskFeed, AskVote, AskWord, Feed, RegionRequest, Vote, Word
-from tests.unit.namespace.sites import Site, cursor, ship, sync
-from tests.unit.services.stand_ins import DirectMetadata
+from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
+from dwd.services.segments.segments import Segments
+from dwd.wire.peer_messages import PeerDone, PeerReply
+from dwd.wire.region_messages import AskFeed, AskVote, AskWord, Feed, FetchSegment, RegionRequest, TellAcked
+from tests.unit.namespace.sites import Site, cursor, enter, found, ship, sync
+from tests.unit.services.stand_ins import DirectMetadata, MemorySegments
 
 
 class TrioClock:
@@ -37,16 +48,28 @@ class TrioClock:
 class ObservedMetadata(DirectMetadata):
     """Tells who looks at each command."""
 
-    fail_over: FailOver
+    region: "Region"
 
-    async def perform(self, operation: Operation, then: object = None) -> Done:
+    async def perform(self, operation: Operation, then: Callable[[], None] = lambda: None) -> Done:
         """Apply what must succeed."""
-        done = await super().perform(operation)
-        self.fail_over.applied(Command(0, operation), done)
+        done = await super().perform(operation, then)
+        for service in (self.region.fail_over, self.region.levels, self.region.feeding):
+            service.applied(Command(0, operation), done)
         return done
 
     async def barrier(self) -> None:
         """All is durable."""
+
+    async def refresh(self) -> None:
+        """A region is one node."""
+
+
+class Roomy:
+    """Disks that are never full."""
+
+    def room_for(self, _: int) -> AbstractContextManager[None]:
+        """There is."""
+        return nullcontext()
 
 
 @attrs.define(eq=False)
@@ -57,12 +80,42 @@ class Region:
     world: "World"
     levels: Levels = attrs.field(init=False)
     fail_over: FailOver = attrs.field(init=False)
+    metadata: Metadata = attrs.field(init=False)
+    calls: RegionCalls = attrs.field(init=False)
+    segments: Segments = attrs.field(init=False)
+    feeding: Feeding = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         metadata = ObservedMetadata(self.site)
+        metadata.region, self.metadata = self, cast("Metadata", metadata)
+        self.calls = cast("RegionCalls", Calls(self.site.region, self.world))
+        self.segments = cast("Segments", MemorySegments(self.site, Protection(1, 0)))
         self.levels = Levels(self.site.state, TrioClock())
-        calls = cast("RegionCalls", Calls(self.site.region, self.world))
-        self.fail_over = metadata.fail_over = FailOver(cast("Metadata", metadata), calls, TrioClock(), self.levels)
+        self.fail_over = FailOver(self.metadata, self.calls, TrioClock(), self.levels)
+        self.feeding = Feeding(self.metadata, self.segments, FileReader(self.site.state, self.segments))
+
+    async def pull(self, other: RegionId) -> None:
+        """Follow another region as a daemon does, until a whole sync would have to come."""
+        parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
+        await RegionPuller(Way(other, *parts, Progress(Staleness(0.0)), lambda: 0)).run()
+
+    async def change(self, operation: Operation) -> bool:
+        """Change something as a mount does; says whether that was acknowledged."""
+        done = await self.metadata.perform(operation)
+        try:
+            if self.levels.is_far(done):
+                await self.levels.reached(done)
+        except Unreachable:
+            return False
+        return True
+
+    async def make(self, name: bytes) -> bool:
+        """The same of making a file."""
+        return await self.change(MakeNode(ROOT, name, self.site.next_number, stat.S_IFREG | 0o644, 0, 0))
+
+    async def take_over(self) -> None:
+        """As `dwd region promote` does when the home cannot be asked."""
+        await self.metadata.perform(replace(shown(self.realm), home=self.site.region, epoch=self.realm.epoch + 1))
 
     @property
     def realm(self) -> RealmRecord:
@@ -82,6 +135,7 @@ class World:
     regions: dict[RegionId, Region] = attrs.field(factory=dict)
     lost: set[RegionId] = attrs.field(factory=set)
     cut: set[tuple[RegionId, RegionId]] = attrs.field(factory=set)  # whom the first of each pair does not reach
+    delay_s: Callable[[RegionId, RegionId], float] = lambda *_: 0.025  # one way, of the next message
 
     def reaches(self, one: RegionId, other: RegionId) -> bool:
         """Whether there is a way from one to another."""
@@ -104,13 +158,28 @@ class Calls:
     sender: RegionId
     world: World
 
-    async def ask(self, region: RegionId, request: RegionRequest, _: float) -> tuple[Word | Vote | Feed, bytes]:
+    async def ask(self, region: RegionId, request: RegionRequest, _: float) -> tuple[PeerReply, bytes]:
         """What a daemon would answer."""
-        await trio.sleep(0.05)
+        await self._cross(region)
+        answer = await self._answer(self.world.regions[region], request)
+        await self._cross(region)
+        return answer
+
+    async def _cross(self, region: RegionId) -> None:
+        await trio.sleep(self.world.delay_s(self.sender, region))
         if not self.world.reaches(self.sender, region):
             raise Unreachable("it is lost")
-        other = self.world.regions[region]
+
+    async def _answer(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:
         match request:
+            case TellAcked():
+                await other.feeding.acked(self.sender, request)
+                return PeerDone(), b""
+            case FetchSegment():
+                reply, payload = await other.feeding.segment(request)
+                return reply, bytes(payload)
+            case AskFeed(origin=0):
+                return await other.feeding.feed(request), b""
             case AskWord():
                 return await other.fail_over.word(self.sender, request), b""
             case AskVote():
@@ -171,3 +240,20 @@ async def following(world: World, home: Site, *others: Site) -> AsyncIterator[No
             nursery.start_soon(follow, site)
         yield
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def pulling(world: World) -> AsyncIterator[None]:
+    """Each region follows all others, by the real questions and answers."""
+    async with trio.open_nursery() as nursery:
+        for one, other in permutations(world.regions, 2):
+            nursery.start_soon(world.regions[one].pull, other)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+def three_sites() -> tuple[Site, Site, Site]:
+    """The first is the home."""
+    one = found()
+    two = enter("two", [one])
+    return one, two, enter("three", [one, two])

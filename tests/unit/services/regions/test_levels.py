@@ -13,8 +13,8 @@ from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode
 from dwd.namespace import region_rows
 from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import shown
-from tests.unit.namespace.sites import Site, enter, found
-from tests.unit.services.regions.region_world import Region, World, following, running
+from tests.unit.namespace.sites import Site, cursor, enter, found
+from tests.unit.services.regions.region_world import Region, World, following, pulling, running, three_sites
 
 _DOCUMENT: Final = Path(__file__).parents[4] / "docs/OPERATIONS.md"
 _LOST: Final = ("another region", "the link to another region", "the home")
@@ -62,6 +62,24 @@ async def test_a_level_holds_in_every_region_that_writes(autojump_clock: MockClo
         assert not await _is_acknowledged(world.regions[two.region], b"only here")
         async with following(world, two, one):
             assert await _is_acknowledged(world.regions[two.region], b"in both")
+
+
+@pytest.mark.parametrize("level", [GeoLevel.QUORUM, GeoLevel.STRONG])
+async def test_a_home_that_was_replaced_by_hand_acknowledges_nothing(
+    level: GeoLevel, autojump_clock: MockClock
+) -> None:
+    """The others reach it again before it hears of that: they fetch its changes, and pass them over."""
+    async with running(*three_sites(), level=level, voters=()) as world, pulling(world):
+        old, new, third = world.regions.values()
+        assert await old.make(b"before")
+        world.lost.add(old.site.region)
+        await new.take_over()
+        await trio.sleep(1)
+        world.cut |= {(old.site.region, other.site.region) for other in (new, third)}
+        world.lost.clear()
+        assert not await old.make(b"stray")
+        assert cursor(new.site, old.site) > new.realm.forked
+        assert new.site.find(b"stray") is None
 
 
 async def _lose_the_home(world: World, home: Region, others: tuple[Site, Site], acknowledged: str) -> None:
