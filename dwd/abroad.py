@@ -37,6 +37,7 @@ from dwd.services.regions.region_telling import Telling
 from dwd.services.regions.regions import Regions
 from dwd.services.regions.replicating import Replicating
 from dwd.services.regions.stray_keeping import StrayKeeping
+from dwd.services.regions.strong_reads import StrongReads
 from dwd.services.segments.segments import Segments
 from dwd.serving_regions import RegionVerbs
 
@@ -59,6 +60,7 @@ class Abroad:
     pacing: Pacing
     fail_over: FailOver
     comparing: Comparing
+    strong: StrongReads
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -101,6 +103,7 @@ class Abroad:
             word=self.fail_over.word,
             vote=self.fail_over.vote,
             digests=self.comparing.answer,
+            confirm=self.strong.confirm,
         )
 
     def changed(self) -> None:
@@ -154,4 +157,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         pacing,
         FailOver(metadata, peering.regions, BootClock(), levels),
         Comparing(metadata.state, snapshots, peering.regions, lambda: replicating.progress, replicating.sync),
+        StrongReads(metadata, peering.regions, levels),
     )

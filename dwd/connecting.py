@@ -188,8 +188,8 @@ class _Serving:
         reader = FileReader(metadata.state, self.segments, lambda: 0.0 if consensus.alone else _CATCH_UP_S)
         writer = FileWriter(metadata, self.segments, space, self.mounts.recalling)
         freshness = Freshness(metadata.state, consensus.reads, consensus.standing)
-        others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness)
-        return MountServices(*others, lambda s: peer_of(s).pid, self.tracing, abroad.forwarding, abroad.levels)
+        others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness, lambda s: peer_of(s).pid)
+        return MountServices(*others, self.tracing, abroad.forwarding, abroad.levels, abroad.strong)
 
 
 def _serving(ground: Ground, state: State) -> _Serving:

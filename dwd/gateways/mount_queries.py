@@ -16,7 +16,7 @@ from dwd.wire import messages as wire
 
 _NUMBER: Final = attrgetter("number")
 # What is answered from the state, and which inode says how fresh that must be.
-_QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
+QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
     wire.Lookup: attrgetter("parent"),
     **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
     wire.VolumeSpace: lambda _: ROOT,
@@ -30,7 +30,7 @@ AtOnce: TypeAlias = (
 
 def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None:
     """How fresh the state must be for a request; None: as it is."""
-    about = _QUERIES.get(type(request))
+    about = QUERIES.get(type(request))
     if about is not None:
         return services.freshness.level(about(request))
     return ReadLevel.STRONG if isinstance(request, wire.Renew) else None

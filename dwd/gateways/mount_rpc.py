@@ -21,6 +21,7 @@ from dwd.gateways.mount_queries import answer_to, brings, changed, changes, leve
 from dwd.gateways.mount_services import MountServices
 from dwd.gateways.places import Place, Places
 from dwd.gateways.request_traces import RequestTraces
+from dwd.gateways.strong_queries import Answer, StrongQueries
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
@@ -71,6 +72,7 @@ class MountConnection:
         self._held_bytes = 0
         self._eased = trio.Event()  # replaced each time that less is in hand
         self._stale: dict[ReadLevel, list[_Query]] = {}  # queries of this turn that the state is too old for
+        self._strong = StrongQueries(services.strong, self._answer)
         self._nursery: trio.Nursery | None = None
         self._traces = RequestTraces(services.tracing, lambda: self._mount.session if self._mount else b"")
 
@@ -187,7 +189,11 @@ class MountConnection:
         try:
             check_request(request)
             level = None if is_fresh else level_of(self._services, request)
-            if level is None:
+            realm = self._strong.realm_of(frame.correlation, request)
+            if realm is not None:
+                dispatch = partial(self._dispatch, frame, request, mount)
+                self._start(frame, self._strong.ask(frame.correlation, realm, dispatch), brings(request))
+            elif level is None:
                 self._dispatch(frame, request, mount)
             else:
                 self._stale.setdefault(level, []).append((frame, request))
@@ -419,9 +425,10 @@ class MountConnection:
         if self._nursery is not None:
             self._nursery.start_soon(answer)
 
-    def _answer(
-        self, correlation: int, message: wire.Reply | wire.EntryRows | wire.Push, payload: Buffer = b""
-    ) -> None:
+    def _answer(self, correlation: int, message: Answer, payload: Buffer = b"") -> None:
+        if correlation in self._strong.held:
+            self._strong.hold(correlation, message, payload)
+            return
         if self._traces.is_on:
             self._traces.answered(correlation, message)
         body = wire.encode_message(message)

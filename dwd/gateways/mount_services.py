@@ -14,6 +14,7 @@ from dwd.services.metadata.freshness import Freshness
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_forwarding import Forwarding
 from dwd.services.regions.region_levels import Levels
+from dwd.services.regions.strong_reads import StrongReads
 from dwd.services.watch.tracing import Tracing
 
 
@@ -32,3 +33,4 @@ class MountServices:
     tracing: Tracing
     forwarding: Forwarding
     levels: Levels
+    strong: StrongReads

@@ -31,11 +31,13 @@ from dwd.wire.region_messages import (
     ChangedThere,
     ChangeThere,
     CloseRealm,
+    ConfirmRead,
     Feed,
     FetchFiles,
     FetchSegment,
     KnownRegions,
     PackedRequest,
+    ReadConfirmed,
     RealmClosed,
     RealmDigests,
     RegionRequest,
@@ -81,6 +83,7 @@ class RegionServices:
     word: Callable[[RegionId, AskWord], Awaitable[Word]]
     vote: Callable[[RegionId, AskVote], Awaitable[Vote]]
     digests: Callable[[RegionId, AskDigests], Awaitable[RealmDigests]]
+    confirm: Callable[[RegionId, ConfirmRead], Awaitable[ReadConfirmed]]
     hold: Hold
 
 
@@ -174,5 +177,9 @@ class RegionServing:
                 return await services.vote(self._region, request), b""
             case AskDigests():
                 return await services.digests(self._region, request), b""
+            case ConfirmRead():
+                confirmed = await services.confirm(self._region, request)
+                services.known(self._volume)  # who was paused meanwhile was not waited for
+                return confirmed, b""
             case _:
                 assert_never(request)

@@ -78,6 +78,12 @@ def shipped(state: State, after: LogIndex, rows_max: int, bytes_max: int) -> Ite
         yield LogIndex(keys.number_of(key)), OUTBOX.decode(raw)
 
 
+def last(state: State) -> LogIndex:
+    """The index of the latest row; 0: all have been dropped."""
+    row = state.store.last(*keys.table(b"F"))
+    return LogIndex(0 if row is None else keys.number_of(row[0]))
+
+
 def reaches_back(state: State, after: LogIndex) -> bool:
     """Whether a region that is at `after` can go on from there; else it needs a whole sync."""
     return after >= state.volume.outbox_after

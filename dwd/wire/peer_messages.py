@@ -33,6 +33,7 @@ from dwd.wire.region_messages import (
     AskSessions,
     AskVote,
     AskWord,
+    ConfirmRead,
     JoinRegion,
     PackedReply,
     PackedRequest,
@@ -362,9 +363,11 @@ def decode_raft(body: bytes) -> Message:
         raise BadRequest(f"not a Raft message: {error}") from error
 
 
-def protocol_of(request: PeerRequest) -> int:
+def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one line a version
     """The oldest version that has this request."""
     match request:
+        case ConfirmRead():
+            return 7
         case AskDigests():
             return 6
         case PackedRequest() | AskSessions() | AskWord() | AskVote():

@@ -148,6 +148,14 @@ class AskDigests(msgspec.Struct, frozen=True, array_like=True, tag=30):
     position: Seen  # of the sending region (dwd.namespace.comparing)
 
 
+class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
+    """Somebody reads in a realm of level Strong -> ReadConfirmed; refused unless the other knows the same home."""
+
+    realm: RealmId
+    epoch: int
+    home: RegionId
+
+
 class RegionAccepted(msgspec.Struct, frozen=True, array_like=True, tag=44):
     """What a new region must know."""
 
@@ -240,6 +248,12 @@ class RealmDigests(msgspec.Struct, frozen=True, array_like=True, tag=56):
     digests: tuple[tuple[RealmId, bytes], ...]
 
 
+class ReadConfirmed(msgspec.Struct, frozen=True, array_like=True, tag=57):
+    """All regions that count have the other's outbox up to here; 0: it takes no changes of that realm."""
+
+    upto: LogIndex
+
+
 RegionRequest: TypeAlias = (
     AskFeed
     | FetchSegment
@@ -255,6 +269,7 @@ RegionRequest: TypeAlias = (
     | AskVote
     | AskSessions
     | AskDigests
+    | ConfirmRead
 )
 RegionReply: TypeAlias = (
     Feed
@@ -268,6 +283,7 @@ RegionReply: TypeAlias = (
     | Vote
     | SessionsThere
     | RealmDigests
+    | ReadConfirmed
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

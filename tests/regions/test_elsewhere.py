@@ -2,6 +2,7 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -47,6 +48,26 @@ def test_changes_are_forwarded_and_come_back(two: tuple[Site, Site]) -> None:
     home.wire.end()
     away.wire.end()
     assert timed(away.unmount) < 10, "when files were read last need not be known anywhere else"
+
+
+def test_reads_at_level_strong(two: tuple[Site, Site]) -> None:
+    """A region that does not count shows nothing old: its read waits until it counts again, and has what it missed."""
+    home, away = two
+    here, there = home.mount(), away.mount()
+    (here / "strong").mkdir()
+    home.ask("geo level", "/strong", "strong")
+    wait_until(lambda: not home.ask("status")["mounts"][0]["exclusive"], "nothing is held back", 20)
+    durably(here / "strong/file", b"old")
+    assert (there / "strong/file").read_bytes() == b"old"
+    home.ask("region pause", "away")
+    new = os.urandom(200_000)
+    durably(here / "strong/file", new)
+    assert (here / "strong/file").read_bytes() == new
+    with ThreadPoolExecutor() as threads:
+        read = threads.submit((there / "strong/file").read_bytes)
+        assert not (there / "elsewhere").exists()  # what is not of that level is answered meanwhile
+        home.ask("region resume", "away")
+        assert read.result() == new
 
 
 def test_bytes_of_two_homes_at_once(two: tuple[Site, Site]) -> None:

@@ -16,7 +16,7 @@ import trio
 from dwd.model.errors import BadRequest, Unreachable
 from dwd.model.ids import LogIndex, SessionId
 from dwd.model.region import RegionId
-from dwd.namespace import keys, region_rows
+from dwd.namespace import outbox, region_rows
 from dwd.namespace.commands import (
     CloseSession,
     Command,
@@ -177,6 +177,6 @@ class ChangesOfOthers:
         """Where it must be, and known to lie before the last row of the outbox."""
         if self.levels.is_far(outcome):
             await self.levels.reached(outcome)
-        row = self.metadata.state.store.last(*keys.table(b"F"))
+        upto = outbox.last(self.metadata.state)
         await self.metadata.barrier()
-        return ChangedThere(outcome, LogIndex(0 if row is None else keys.number_of(row[0])))
+        return ChangedThere(outcome, upto)

@@ -30,7 +30,7 @@ from dwd.namespace.state import State
 from dwd.ports import SteadyClock
 from dwd.services.timing.delays import DELAYS
 
-_WAIT_S_MAX: Final = 25.0  # less than a mount waits for an answer
+WAIT_S_MAX: Final = 25.0  # less than a mount waits for an answer
 _LOOKED_AT_MAX: Final = 1000  # rows of the outbox, once: some ten milliseconds
 
 
@@ -78,7 +78,7 @@ class Levels:
         return any(self.state.logged - row.time > self.target.seconds * NS_PER_S for _, row in oldest)
 
     async def _within_bound(self) -> None:
-        with trio.move_on_after(_WAIT_S_MAX), DELAYS.during("region", self._last()):
+        with trio.move_on_after(WAIT_S_MAX), DELAYS.during("region", self._last()):
             while self._lags():
                 await self._heard.wait()
             return
@@ -97,16 +97,15 @@ class Levels:
 
     async def reached(self, outcome: Done) -> None:
         """Return when enough regions have it. Raises Unreachable: that is not known in time, or not any more."""
-        row = self.state.store.last(*keys.table(b"F"))
-        index = LogIndex(0 if row is None else keys.number_of(row[0]))
+        realm = self._realm(outcome)
+        await (self._within_bound() if realm is None else self.kept(realm, outbox.last(self.state)))
+
+    async def kept(self, realm: RealmRecord, index: LogIndex) -> None:
+        """Return when our outbox up to a row is in as many regions as a realm wants. Raises Unreachable, likewise."""
         if self._with_bytes is None:
             self._with_bytes = self._found_with_bytes()
         with_bytes = min(index, self._with_bytes)
-        realm = self._realm(outcome)
-        if realm is None:
-            await self._within_bound()
-            return
-        with trio.move_on_after(_WAIT_S_MAX), DELAYS.during("region", self._last()):
+        with trio.move_on_after(WAIT_S_MAX), DELAYS.during("region", self._last()):
             while True:
                 heard, now = self._heard, region_rows.realms(self.state)[realm.id]
                 if not now.merges and (now.home, now.reached) != (realm.home, realm.reached):

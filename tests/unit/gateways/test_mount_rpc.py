@@ -1,7 +1,8 @@
 """What one connection of a mount may have in hand while its node does not know how fresh its state is."""
 
 import errno
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import cast
 
 import attrs
@@ -16,9 +17,10 @@ from dwd.gateways.mount_rpc import MountConnection
 from dwd.gateways.mount_services import MountServices
 from dwd.gateways.places import Place, Places
 from dwd.model.cluster import ReadLevel
-from dwd.model.errors import Overloaded
+from dwd.model.errors import Overloaded, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX, READ_BYTES_MAX
+from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import MIB
 from dwd.namespace.commands import RemoveXattr
 from dwd.namespace.state import State
@@ -31,6 +33,7 @@ from dwd.services.metadata.freshness import Freshness
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_forwarding import Forwarding
 from dwd.services.regions.region_levels import Levels
+from dwd.services.regions.strong_reads import StrongReads
 from dwd.services.watch.tracing import Tracing
 from dwd.wire import messages as wire
 from tests.unit.namespace.volume import Volume
@@ -49,6 +52,27 @@ def a_place() -> Place:
 
 
 @attrs.define
+class Abroad:
+    """The other regions."""
+
+    realm: RealmId | None = None
+    is_away: bool = False
+    confirmed: trio.Event = attrs.Factory(trio.Event)
+
+    def realm_of(self, _: InodeNumber) -> RealmId | None:
+        """Of level Strong."""
+        return self.realm
+
+    @asynccontextmanager
+    async def reading(self, _: RealmId) -> AsyncIterator[None]:
+        """The other regions answer the second question when the test says so."""
+        yield
+        await self.confirmed.wait()
+        if self.is_away:
+            raise Unreachable("a region is away")
+
+
+@attrs.define
 class Services:
     """What a connection calls, on a node whose leader and disks answer when the test says so."""
 
@@ -62,6 +86,7 @@ class Services:
     caught_up: trio.Event = attrs.Factory(trio.Event)
     changes: int = 0
     state: State = attrs.Factory(lambda: Volume().state)
+    abroad: Abroad = attrs.Factory(Abroad)
 
     def level(self, _: InodeNumber) -> ReadLevel:
         """Everything is to be fresh."""
@@ -133,6 +158,7 @@ class Services:
             Tracing(SystemClock(), None, ""),
             cast("Forwarding", self),
             cast("Levels", self),
+            cast("StrongReads", self.abroad),
         )
 
     async def answer(self, *, is_fresh: bool) -> None:
@@ -202,6 +228,21 @@ async def test_queries_that_are_refused_make_room(*, is_overloaded: bool) -> Non
             answers = await _answers(mount, MANY)
             assert {type(answer) for answer in answers} == {wire.Failed}
             assert {cast("wire.Failed", answer).number for answer in answers} == {errno.EIO}
+
+
+@pytest.mark.parametrize("is_away", [False, True])
+async def test_what_was_read_at_level_strong_is_told_only_when_all_regions_have_it(*, is_away: bool) -> None:
+    """Also bytes that come from the disks; if a region is away, a failure is told in their place."""
+    services = Services(abroad=Abroad(ROOT_REALM, is_away))
+    services.disks.set()
+    with trio.fail_after(_S_MAX):
+        async with trio.open_nursery() as nursery, await _greet(services, nursery) as mount:
+            await mount.send_all(_frame(1, READ))
+            await trio.testing.wait_all_tasks_blocked()
+            assert (services.reading_most, mount.socket.is_readable()) == (1, False)
+            services.abroad.confirmed.set()
+            (answer,) = await _answers(mount, 1)
+            assert type(answer) is (wire.Failed if is_away else wire.Bytes)
 
 
 async def test_who_brings_changes_waits_while_too_many_have_no_outcome() -> None:

@@ -54,6 +54,7 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.PackedRequest(b"packed"),
     wire.AskSessions((SessionId(b"s" * 16),)),
     wire.AskDigests(((RegionId(1), LogIndex(3)),)),
+    wire.ConfirmRead(RealmId(0), 3, RegionId(1)),
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RegionAccepted(RegionId(2), b"g" * 16, 7, (_REGION,), (_REALM,)),
@@ -69,4 +70,5 @@ REGION_REPLIES: Final[list[PeerReply]] = [
     wire.PackedReply(3, b"packed"),
     wire.SessionsThere((SessionId(b"s" * 16),)),
     wire.RealmDigests(((RealmId(0), b"d"),)),
+    wire.ReadConfirmed(LogIndex(7)),
 ]

@@ -11,14 +11,15 @@ import trio
 from msgspec.structs import replace
 
 from dwd.geo.lagging import Staleness
-from dwd.model.errors import Unreachable
+from dwd.model.errors import NotAMember, Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
-from dwd.model.region import ROOT_REALM, GeoLevel, RegionId
+from dwd.model.region import ROOT_REALM, GeoLevel, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
 from dwd.namespace import region_rows, witnessing
 from dwd.namespace.commands import Command, MakeNode, Operation, Replicate
 from dwd.namespace.outcomes import Done
+from dwd.namespace.queries import list_directory
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Acked
@@ -30,9 +31,20 @@ from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
+from dwd.services.regions.regions import standing_so
+from dwd.services.regions.strong_reads import StrongReads
 from dwd.services.segments.segments import Segments
 from dwd.wire.peer_messages import PeerDone, PeerReply
-from dwd.wire.region_messages import AskFeed, AskVote, AskWord, Feed, FetchSegment, RegionRequest, TellAcked
+from dwd.wire.region_messages import (
+    AskFeed,
+    AskVote,
+    AskWord,
+    ConfirmRead,
+    Feed,
+    FetchSegment,
+    RegionRequest,
+    TellAcked,
+)
 from tests.unit.namespace.sites import Site, cursor, enter, found, ship, sync
 from tests.unit.services.stand_ins import DirectMetadata, MemorySegments
 
@@ -84,6 +96,7 @@ class Region:
     calls: RegionCalls = attrs.field(init=False)
     segments: Segments = attrs.field(init=False)
     feeding: Feeding = attrs.field(init=False)
+    strong: StrongReads = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         metadata = ObservedMetadata(self.site)
@@ -93,6 +106,7 @@ class Region:
         self.levels = Levels(self.site.state, TrioClock())
         self.fail_over = FailOver(self.metadata, self.calls, TrioClock(), self.levels)
         self.feeding = Feeding(self.metadata, self.segments, FileReader(self.site.state, self.segments))
+        self.strong = StrongReads(self.metadata, self.calls, self.levels)
 
     async def pull(self, other: RegionId) -> None:
         """Follow another region as a daemon does, until a whole sync would have to come."""
@@ -112,6 +126,21 @@ class Region:
     async def make(self, name: bytes) -> bool:
         """The same of making a file."""
         return await self.change(MakeNode(ROOT, name, self.site.next_number, stat.S_IFREG | 0o644, 0, 0))
+
+    async def read(self) -> set[bytes] | None:
+        """List the root as a mount does; None: that fails."""
+        realm = self.strong.realm_of(ROOT)
+        try:
+            async with nullcontext() if realm is None else self.strong.reading(realm):
+                return {one.name for one in list_directory(self.site.state, ROOT, 0, 1000)[0]}
+        except Unreachable:
+            return None
+
+    async def stand(self, other: "Region", standing: RegionStanding) -> None:
+        """Pause another region, or resume it."""
+        record = region_rows.find_region(self.site.state, other.site.region)
+        assert record is not None
+        await self.metadata.perform(standing_so(record, standing))
 
     async def take_over(self) -> None:
         """As `dwd region promote` does when the home cannot be asked."""
@@ -169,12 +198,17 @@ class Calls:
         await trio.sleep(self.world.delay_s(self.sender, region))
         if not self.world.reaches(self.sender, region):
             raise Unreachable("it is lost")
+        caller = region_rows.find_region(self.world.regions[region].site.state, self.sender)
+        if caller is not None and caller.standing is RegionStanding.PAUSED:
+            raise NotAMember("it is paused there")
 
-    async def _answer(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:
+    async def _answer(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:  # noqa: PLR0911 - one line a request
         match request:
             case TellAcked():
                 await other.feeding.acked(self.sender, request)
                 return PeerDone(), b""
+            case ConfirmRead():
+                return await other.strong.confirm(self.sender, request), b""
             case FetchSegment():
                 reply, payload = await other.feeding.segment(request)
                 return reply, bytes(payload)

@@ -20,10 +20,10 @@ _DOCUMENT: Final = Path(__file__).parents[4] / "docs/OPERATIONS.md"
 _LOST: Final = ("another region", "the link to another region", "the home")
 
 
-def lines() -> list[tuple[str, str, str, str]]:
+def lines() -> list[tuple[str, ...]]:
     """Of the table."""
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in _DOCUMENT.read_text().splitlines()]
-    return [(row[0], row[1], row[2], row[3]) for row in rows if len(row) == 4 and row[1] in _LOST]
+    return [tuple(row) for row in rows if len(row) == 5 and row[1] in _LOST]
 
 
 def test_every_level_has_its_lines() -> None:
@@ -31,7 +31,7 @@ def test_every_level_has_its_lines() -> None:
     assert [line[:2] for line in lines()] == [(level.word, lost) for level in GeoLevel for lost in _LOST]
 
 
-@pytest.mark.parametrize(("level", "lost", "changes", "acknowledged"), lines())
+@pytest.mark.parametrize(("level", "lost", "changes", "acknowledged"), [line[:4] for line in lines()])
 async def test_line(level: str, lost: str, changes: str, acknowledged: str, autojump_clock: MockClock) -> None:
     """A change is acknowledged, or is not, and is somewhere or nowhere when its home is gone."""
     one = found()
@@ -51,6 +51,21 @@ async def test_line(level: str, lost: str, changes: str, acknowledged: str, auto
         assert await _is_acknowledged(home, b"after") == (changes == "go on")
         assert acknowledged == "stays"
         assert one.find(b"before") is not None
+
+
+@pytest.mark.parametrize(("level", "lost", "reads"), [(*line[:2], line[4]) for line in lines()])
+async def test_reads_of_a_line(level: str, lost: str, reads: str, autojump_clock: MockClock) -> None:
+    """In every region that is left."""
+    async with running(*three_sites(), level=GeoLevel[level.upper()], voters=()) as world, pulling(world):
+        one, _, three = world.regions
+        assert await world.regions[one].make(b"before")
+        await trio.sleep(1)
+        if lost == "the link to another region":
+            world.part(one, three)
+        else:
+            world.lost.add(one if lost == "the home" else three)
+        for left in world.regions.keys() - world.lost:
+            assert await world.regions[left].read() == {"go on": {b"before"}, "stop": None}[reads]
 
 
 async def test_a_level_holds_in_every_region_that_writes(autojump_clock: MockClock) -> None:

@@ -1,0 +1,149 @@
+"""Reads at level Strong, in regions that follow each other by the real questions, over wires of a test."""
+
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from itertools import count
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.testing import MockClock
+
+from dwd.model.errors import Unreachable
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionStanding
+from dwd.namespace import region_rows, taking_over
+from dwd.namespace.realms import shown
+from tests.unit.services.regions.region_world import Region, World, pulling, running, three_sites
+
+ROUND_TRIP_S = 0.05
+
+
+@asynccontextmanager
+async def strong(mode: RealmMode = RealmMode.HOME, *, fails_over: bool = False) -> AsyncIterator[World]:
+    """Three regions, of which the first is the home."""
+    sites = three_sites()
+    sites[0].do(replace(shown(region_rows.realms(sites[0].state)[ROOT_REALM]), mode=mode))
+    async with running(*sites, level=GeoLevel.STRONG, voters=None if fails_over else ()) as world, pulling(world):
+        await trio.sleep(3)
+        yield world
+
+
+@pytest.mark.parametrize("mode", RealmMode)
+@pytest.mark.parametrize("seed", range(3))
+async def test_reads_are_linearizable(seed: int, mode: RealmMode, autojump_clock: MockClock) -> None:
+    """Files are made without a pause, and all regions list them, two readers each; messages overtake each other."""
+    draw, numbers = random.Random(seed), count()
+    known: set[bytes] = set()  # acknowledged, or seen by a read that has ended
+
+    async def write(region: Region) -> None:
+        while True:
+            name = b"%d" % next(numbers)
+            assert await region.make(name)
+            known.add(name)
+
+    async def read(region: Region) -> None:
+        for _ in range(4):
+            await trio.sleep(draw.random() / 2)
+            before, seen = set(known), await region.read()
+            assert seen is not None
+            assert before <= seen
+            assert all(other.site.find(name) for name in seen - before for other in world.regions.values())
+            known.update(seen)
+
+    async with strong(mode) as world, trio.open_nursery() as writers:
+        world.delay_s = lambda *_: draw.choice((0.01, 0.1, 0.4))
+        regions = list(world.regions.values())
+        for region in regions if mode is RealmMode.ACTIVE_ACTIVE else regions[:1] * 3:
+            writers.start_soon(write, region)
+        async with trio.open_nursery() as readers:
+            for region in regions * 2:
+                readers.start_soon(read, region)
+        writers.cancel_scope.cancel()
+    assert known
+
+
+async def test_what_may_go_with_the_home_is_not_shown(autojump_clock: MockClock) -> None:
+    """Not even if it was made while the read waited for the others, who then hear no more."""
+    async with strong() as world:
+        home, *others = world.regions.values()
+        with pytest.raises(Unreachable, match="needs every region"):  # noqa: PT012 - it is its end that raises
+            async with home.strong.reading(ROOT_REALM):
+                world.cut |= {(other.site.region, home.site.region) for other in others}
+                home.site.make(b"only here")
+
+
+async def test_a_region_that_is_paused_answers_nothing(autojump_clock: MockClock) -> None:
+    """The others go on without it; resumed, it answers when it has what it missed."""
+    async with strong() as world:
+        home, second, third = world.regions.values()
+        await home.stand(third, RegionStanding.PAUSED)
+        assert await home.make(b"missed")
+        assert [await one.read() for one in (home, second, third)] == [{b"missed"}, {b"missed"}, None]
+        await home.stand(third, RegionStanding.ACTIVE)
+        assert await third.read() == {b"missed"}
+
+
+async def test_a_home_that_was_replaced_by_hand_answers_nothing(autojump_clock: MockClock) -> None:
+    """Neither while it is cut off, nor when it reaches only a region that knows better."""
+    async with strong() as world:
+        old, new, third = world.regions.values()
+        world.lost.add(old.site.region)
+        await new.take_over()
+        await new.stand(old, RegionStanding.PAUSED)
+        assert await new.make(b"new")
+        assert [await one.read() for one in (old, new, third)] == [None, {b"new"}, {b"new"}]
+        await old.stand(new, RegionStanding.PAUSED)
+        world.lost.clear()
+        assert await old.read() is None
+
+
+async def test_a_home_that_most_have_given_up_answers_nothing(autojump_clock: MockClock) -> None:
+    """Whatever its operator says of them."""
+    async with strong(fails_over=True) as world:
+        old, *others = world.regions.values()
+        assert await old.read() == set()
+        world.lost.add(old.site.region)
+        for other in others:
+            await old.stand(other, RegionStanding.PAUSED)
+        await trio.sleep(8)  # its lease
+        assert await old.read() is None
+
+
+async def test_a_read_fails_if_the_home_changes_under_it(autojump_clock: MockClock) -> None:
+    """What it showed may not be in the new one."""
+    async with strong() as world:
+        _, new, third = world.regions.values()
+        with pytest.raises(Unreachable, match="has become its home"):  # noqa: PT012 - it is its end that raises
+            async with third.strong.reading(ROOT_REALM):
+                await new.take_over()
+                await trio.sleep(1)
+
+
+async def test_a_mixture_is_not_shown(autojump_clock: MockClock) -> None:
+    """A whole sync is under way."""
+    async with strong() as world:
+        home, second, _ = world.regions.values()
+        taking_over.tear(second.site.state, home.site.region, ())
+        assert await second.read() is None
+
+
+async def test_a_lower_level_ends_the_waiting(autojump_clock: MockClock) -> None:
+    """Of reads that have begun, too."""
+    async with strong() as world, trio.open_nursery() as nursery:
+        home, second, third = world.regions.values()
+        world.lost.add(third.site.region)
+        nursery.start_soon(home.metadata.perform, replace(shown(home.realm), level=GeoLevel.QUORUM))
+        assert await second.read() == set()
+
+
+async def test_what_reads_cost(autojump_clock: MockClock) -> None:
+    """A round trip at home and two elsewhere; a hundred at once take two questions."""
+    async with strong() as world:
+        home, second, _ = world.regions.values()
+        for region, readers, trips in ((home, 1, 1), (second, 1, 2), (home, 100, 2)):
+            begun = trio.current_time()
+            async with trio.open_nursery() as nursery:
+                for _ in range(readers):
+                    nursery.start_soon(region.read)
+            assert trio.current_time() - begun < (trips + 0.1) * ROUND_TRIP_S
