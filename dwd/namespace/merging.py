@@ -249,6 +249,8 @@ def _restore(
             edit.share(number, offset, extent)
             edit.release(extent)
         return
+    if key[:1] == b"P" and state.store.get(key) is not None:
+        return  # a policy that was set since
     if key[:1] == b"I":
         now = state.store.get(key)
         state.volume.inodes += (old is not None) - (now is not None)
@@ -267,8 +269,10 @@ def _keep_ours(state: State, before: dict[InodeNumber, Inode]) -> None:
         inode = state.find_inode(number)
         if inode is None or not inode.links:
             policies.forget(state, was)
-        else:
-            state.change(inode, protection=was.protection, read_level=was.read_level)
+            continue
+        own = state.policy(number)  # it may have come back with a removal that was taken back
+        protection = was.protection if own is None or own.protection is None else own.protection
+        state.change(inode, protection=protection, read_level=was.read_level)
 
 
 def confirm(state: State, op: Confirm) -> Done:

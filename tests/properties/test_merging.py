@@ -15,8 +15,9 @@ from hypothesis import strategies as st
 
 from dwd.model.checks import InvariantViolated
 from dwd.model.ids import ROOT
+from dwd.model.protection import Protection
 from dwd.namespace import merging, resolving
-from dwd.namespace.commands import MakeNode, Operation, RemoveDirectory, Rename, Unlink
+from dwd.namespace.commands import MakeNode, Operation, RemoveDirectory, Rename, SetPolicy, Unlink
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import lookup
 from tests.unit.namespace.merging_histories import Choose, run, run_rough
@@ -65,6 +66,28 @@ def test_two_names_that_become_one() -> None:
 def test_a_later_change_does_not_keep_what_stood_beside() -> None:
     """Else it stays only in the region that had that change first."""
     run_rough(random.Random(11303).randrange, 2 * STEPS)
+
+
+@pytest.mark.parametrize(("play", "seed"), [(run, 2901), (run, 3553), (run_rough, 2070)])
+def test_a_policy_comes_back_with_its_directory(play: Callable[[Choose, int], object], seed: int) -> None:
+    """The removal is taken back, and before that the making was: the inode must say again what the policy says."""
+    play(random.Random(seed).randrange, 2 * STEPS)
+
+
+def test_a_policy_that_comes_back_does_not_replace_a_later_one() -> None:
+    """The directory was there again, for somebody had put something into it."""
+    one, two, three = every = sites(3)
+    directory = make(one, b"d", 1, DIRECTORY)
+    exchange(every, 2)
+    one.do(SetPolicy(directory, Protection(1, 1)), 3)
+    make(three, b"earliest", 4, parent=directory)
+    one.do(RemoveDirectory(ROOT, b"d"), 5)
+    make(two, b"f", 6, parent=directory)
+    one.fetch(two, 7)
+    one.do(SetPolicy(directory, Protection(2, 2)), 8)
+    one.fetch(three, 9)
+    assert one.state.inode(directory).protection == Protection(2, 2)
+    one.check()
 
 
 def _histories(number: int, play: Callable[[Choose, int], object] = run) -> None:
