@@ -69,7 +69,7 @@ class RegionServices:
     """What a call reaches; each may raise a Refusal or a Fault, which the caller is told."""
 
     known: Callable[[VolumeId], RegionId]  # whose volume that is; raises NotTrusted, NotAMember
-    feed: Callable[[AskFeed], Awaitable[Feed]]
+    feed: Callable[[RegionId, AskFeed], Awaitable[Feed]]
     segment: Callable[[FetchSegment], Awaitable[tuple[SegmentBytes, Buffer]]]
     files: Callable[[FetchFiles], Awaitable[tuple[SegmentBytes, Buffer]]]
     begin_sync: Callable[[RegionId, BeginSync], Awaitable[SyncBegun]]
@@ -147,7 +147,7 @@ class RegionServing:
         services = self._services
         match request:
             case AskFeed():
-                feed = await services.feed(request)
+                feed = await services.feed(self._region, request)
                 services.known(self._volume)  # or while its question waited
                 return feed, b""
             case FetchSegment():

@@ -3,6 +3,9 @@
 Rules: the cursor is what our state says (RegionRecord.applied), and nothing else counts. So whatever is lost, doubled
 or late, and wherever a crash comes, at worst something is fetched twice; nothing is logged twice or out of order, and
 no command before its bytes are here. What is on its way is bounded, in rows and in bytes. Times are seconds.
+
+Where somebody waits for us, several questions wait there, so that a change leaves at once (ADR 26). They are of one
+stream: each is answered with what follows the answer before. If one fails, another stream begins.
 """
 
 from collections import deque
@@ -17,6 +20,7 @@ from dwd.model.units import MIB
 from dwd.namespace.commands import Shipped, StoreData
 
 ROWS_MAX: Final = 4096  # wait: no more is asked for while so many are not logged
+ASKS_MAX: Final = 16  # wait: questions under way at once, whatever the other side allows
 FETCHES_MAX: Final = 32  # wait: segments on their way at once
 FETCH_BYTES_MAX: Final = 32 * MIB  # wait: of these
 LOG_ROWS_MAX: Final = 512  # of one command; the next takes the rest
@@ -31,6 +35,16 @@ class Ask:
     """Ask for rows behind `after`: the answer comes when there are some."""
 
     after: LogIndex
+    stream: int = 0  # how many there were before
+
+
+@attrs.frozen
+class Page:
+    """An answer: all that follows `after`, up to `upto`."""
+
+    after: LogIndex
+    entries: Sequence[Shipped]
+    upto: LogIndex
 
 
 @attrs.frozen
@@ -86,7 +100,10 @@ class Pull:
         self.is_over = False  # begin another, from what the state says
         self.rest_s = 0.0  # to be waited before anything else is begun: something failed
         self._rows: deque[_Row] = deque()
-        self._asked: LogIndex | None = None
+        self._asked: list[Ask] = []
+        self._early: dict[LogIndex, Page] = {}  # answers that have overtaken another, by where they begin
+        self._stream = 0
+        self._window = 1
         self._logging = False
         self._failures = 0
 
@@ -94,6 +111,15 @@ class Pull:
     def unlogged(self) -> Iterator[Shipped]:
         """What has come, and is not in our state yet."""
         return (row.entry for row in self._rows if row.entry is not None)
+
+    @property
+    def last(self) -> LogIndex:
+        """How far it has come without a gap."""
+        return self._rows[-1].upto if self._rows else self.cursor
+
+    def awaits(self, ask: Ask) -> bool:
+        """Whether the answer to a question counts."""
+        return ask in self._asked
 
     def next(self, waits: Callable[[Shipped], bool] = lambda _: False) -> list[Effect]:
         """What is to be begun now. Each is answered, once, by one of the methods below.
@@ -108,10 +134,10 @@ class Pull:
             self._logging = True
             entries = tuple(row.entry for row in rows if row.entry is not None)
             effects.append(Log(self.cursor, entries, rows[-1].upto))
-        last = self._rows[-1].upto if self._rows else self.cursor
-        if self._asked is None and len(self._rows) < ROWS_MAX and last != self.until:
-            self._asked = last
-            effects.append(Ask(last))
+        if len(self._rows) < ROWS_MAX and self.last != self.until:
+            asks = [Ask(self.last, self._stream)] * (self._window - len(self._asked) - len(self._early))
+            self._asked += asks
+            effects += asks
         return effects
 
     def _fetches(self) -> Iterator[Fetch]:
@@ -125,18 +151,34 @@ class Pull:
             row.bytes, count, total = _Bytes.COMING, count + 1, total + row.size
             yield Fetch(row.entry)
 
-    def fed(self, after: LogIndex, entries: Sequence[Shipped], upto: LogIndex) -> None:
-        """All that follows `after`, up to `upto`; an answer to what is not asked for is passed over."""
-        if after != self._asked:
+    def fed(self, ask: Ask, page: Page, window: int = 1) -> None:
+        """An answer, and how many questions may wait there; one to what is not asked for is passed over."""
+        if not self.awaits(ask):
             return
-        self._asked, self._failures = None, 0
+        self._asked.remove(ask)
+        self._window, self._failures = max(1, min(window, ASKS_MAX)), 0
+        if page.after <= self.last:
+            self._take(page)
+        elif page.upto > page.after:
+            self._early[page.after] = page
+        while self._early and min(self._early) <= self.last:
+            self._take(self._early.pop(min(self._early)))
+        if self._early and not self._asked:  # what lies between will not come
+            self._begin_stream()
+
+    def _begin_stream(self) -> None:
+        self._asked, self._early, self._stream, self._window = [], {}, self._stream + 1, 1
+
+    def _take(self, page: Page) -> None:
+        last, upto = self.last, page.upto
+        entries = [entry for entry in page.entries if entry.index > last]
         if self.until is not None:
-            upto = self.until if upto == after else min(upto, self.until)
+            upto = self.until if upto == page.after else min(upto, self.until)
             entries = [entry for entry in entries if entry.meant is not None and entry.index <= upto]
         for entry in entries:
             is_there = bytes_of(entry) and not self._without_bytes
             self._rows.append(_Row(entry.index, entry, _Bytes.THERE if is_there else _Bytes.HERE))
-        if upto > (self._rows[-1].upto if self._rows else self.cursor):
+        if upto > self.last:
             self._rows.append(_Row(upto, None))
 
     def fetched(self, index: LogIndex) -> None:
@@ -162,7 +204,9 @@ class Pull:
     def failed(self, effect: Ask | Fetch) -> None:
         """It could not be done: it is tried again after a rest, which is longer each time."""
         if isinstance(effect, Ask):
-            self._asked = None
+            if not self.awaits(effect):
+                return
+            self._begin_stream()
         else:
             row = self._coming(effect.entry.index)
             if row is not None:

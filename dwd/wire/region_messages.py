@@ -49,6 +49,7 @@ class AskFeed(msgspec.Struct, frozen=True, array_like=True, tag=16):
     wait: float  # seconds, at most
     rate: int = 0  # bytes a second that the answer may come at; 0: no bound. As in all that ask for much
     origin: RegionId = NO_REGION  # of a witness: the commands that it keeps of this region, which may be lost
+    stream: int = 0  # questions of one stream get what follows the answer before, whatever `after` says; 0: of none
 
 
 class FetchSegment(msgspec.Struct, frozen=True, array_like=True, tag=17):
@@ -176,6 +177,9 @@ class Feed(msgspec.Struct, frozen=True, array_like=True, tag=45):
     torn: bool = False  # what follows `after` was dropped: a whole sync must come
     awaited: bool = False  # somebody waits until these are there: say so at once
     everywhere: LogIndex = LogIndex(0)  # what all regions with data have of it
+    after: LogIndex | None = None  # where it begins; None: where it was asked for
+    window: int = 1  # so many questions of the stream may wait there at once
+    along: tuple[tuple[LogIndex, bytes], ...] = ()  # the bytes of some of the segments, by the index of their commands
 
 
 class SegmentBytes(msgspec.Struct, frozen=True, array_like=True, tag=46):

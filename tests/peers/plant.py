@@ -189,7 +189,7 @@ class Office:
                 raise NotTrusted("no region of this group has that volume")
             return self.known_regions[volume]
 
-        async def feed(request: AskFeed) -> Feed:
+        async def feed(_: RegionId, request: AskFeed) -> Feed:
             self.fed.append(request)
             if self.is_cut_off:
                 raise Unreachable("no leader of the cluster has answered")

@@ -2,22 +2,27 @@
 
 Rules: nothing is given that a power cut could take back. Any node answers, from a state that misses nothing. If a
 segment was compacted away since its command, the bytes that stand in its files now take their place: commands that
-follow say the same.
+follow say the same. While changes wait for other regions, those may have several questions wait here, and small
+segments go with their commands (ADR 26); not where the rate is limited, or much is left to give.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 
 import attrs
 import trio
 import xxhash
+from msgspec.structs import replace
 
 from dwd.codec.memory import Buffer
-from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo, Overloaded, SegmentLost, Unreachable
+from dwd.geo.pulling import ASKS_MAX, bytes_of
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo, Overloaded, SegmentLost, Unreachable
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
+from dwd.model.units import MIB
 from dwd.namespace import merging, outbox, region_rows, witnessing
 from dwd.namespace.commands import Command, FileData, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
@@ -42,6 +47,8 @@ from dwd.wire.region_messages import (
 )
 
 COUNTED_MAX: Final = 2048  # rows that are looked at to say how much is lacking; more are estimated
+_ALONG_BYTES_MAX: Final = 1 * MIB  # of one answer; the rest is fetched
+_ALONG_S_MAX: Final = 1.0  # for our disks to give them; likewise
 _FRESH_S_MAX: Final = 4.0  # fail: while who asks still waits, so that it tries another node
 
 
@@ -84,10 +91,25 @@ def _counts_words(realm: RealmRecord) -> bool:
     return realm.level >= GeoLevel.QUORUM and not realm.merges
 
 
+@attrs.define(eq=False)
+class _Stream:
+    """Questions of one region that are answered one behind the other."""
+
+    number: int
+    upto: LogIndex = attrs.field(default=LogIndex(0))  # what it was given
+    is_over: bool = False  # another has begun: its questions are not to keep their places
+    turn: trio.Lock = attrs.field(factory=trio.Lock)
+
+
 class Feeding:
     """On every node."""
 
-    def __init__(self, metadata: Metadata, segments: Segments, reader: FileReader) -> None:
+    def __init__(
+        self, metadata: Metadata, segments: Segments, reader: FileReader, rate: Callable[[RegionId], int]
+    ) -> None:
+        """`rate`: bytes a second that may go to a region now; 0: no bound."""
+        self._rate = rate
+        self._streams: dict[RegionId, _Stream] = {}  # the latest of each
         self._metadata = metadata
         self._segments = segments
         self._reader = reader
@@ -97,27 +119,63 @@ class Feeding:
         """There may be more to give: whoever waits looks, once for all that one turn brought."""
         self._news.set()
 
-    async def feed(self, request: AskFeed) -> Feed:
+    async def feed(self, region: RegionId, request: AskFeed) -> Feed:
         """What follows; if that is nothing, wait for it. Raises Unreachable: this node does not know what is new."""
         if not 0 <= request.wait <= FEED_WAIT_S_MAX:
             raise BadRequest(f"a region waits for {FEED_WAIT_S_MAX:.0f} s at most, not {request.wait}")
+        stream = self._stream(region, request.stream)
         await self._refresh()
         state = self._metadata.state
         if request.origin:
             return self._witnessed(request)
         with trio.move_on_after(request.wait):
-            while outbox.reaches_back(state, request.after) and not self._has_more(request.after):
-                if self._news.is_set():
-                    self._news = trio.Event()
-                await self._news.wait()
-        if not outbox.reaches_back(state, request.after):
+            async with stream.turn:
+                await self._until_more(stream, request.after)
+        after = max(request.after, stream.upto)
+        if not outbox.reaches_back(state, after):
             return Feed((), state.volume.outbox_after, 0, 0, torn=True)
-        entries = tuple(self._entries(request.after))
-        upto = entries[-1].index if entries else max(request.after, self._reached)
+        entries = tuple(self._entries(after))
+        upto = stream.upto = entries[-1].index if entries else max(after, self._reached)
         rest = lacking(state, upto) if len(entries) < FEED_ROWS_MAX else _everything(state)
+        awaited = self._are_awaited()
+        is_slow = rest.commands or request.rate or self._rate(region) or not request.wait  # as after a failure
+        hurries = awaited and request.stream and not is_slow
+        along = await self._along(region, entries) if hurries else ()
         await self._metadata.barrier()
-        everywhere = outbox.common(state)
-        return Feed(entries, upto, rest.commands, rest.bytes, awaited=self._are_awaited(), everywhere=everywhere)
+        feed = Feed(entries, upto, rest.commands, rest.bytes, awaited=awaited, everywhere=outbox.common(state))
+        return replace(feed, after=after, window=ASKS_MAX if hurries else 1, along=along)
+
+    def _stream(self, region: RegionId, number: int) -> _Stream:
+        """A question of none has one of its own."""
+        if not number:
+            return _Stream(number)
+        known = self._streams.setdefault(region, _Stream(number))
+        if known.number != number:
+            known.is_over, self._streams[region] = True, _Stream(number)
+            self._news.set()
+        return self._streams[region]
+
+    async def _until_more(self, stream: _Stream, asked: LogIndex) -> None:
+        """Or until what would follow was dropped."""
+        while not stream.is_over:
+            after = max(asked, stream.upto)
+            if self._has_more(after) or not outbox.reaches_back(self._metadata.state, after):
+                return
+            if self._news.is_set():
+                self._news = trio.Event()
+            await self._news.wait()
+
+    async def _along(self, region: RegionId, entries: Iterable[Shipped]) -> tuple[tuple[LogIndex, bytes], ...]:
+        """The bytes of the first segments that these name, as far as they are few and at hand."""
+        record = region_rows.find_region(self._metadata.state, region)
+        left = 0 if record is None or record.witness else _ALONG_BYTES_MAX
+        found: list[tuple[LogIndex, bytes]] = []
+        with trio.move_on_after(_ALONG_S_MAX), suppress(DwError):  # whoever fetches them is told why
+            for entry in entries:
+                left -= bytes_of(entry)
+                if left >= 0 and bytes_of(entry) and isinstance(entry.operation, StoreData):
+                    found.append((entry.index, bytes(await self._bytes(entry.operation))))
+        return tuple(found)
 
     async def _refresh(self) -> None:
         with trio.move_on_after(_FRESH_S_MAX):

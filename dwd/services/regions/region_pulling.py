@@ -18,12 +18,13 @@ import trio
 from msgspec.structs import replace
 
 from dwd.geo.lagging import Staleness
-from dwd.geo.pulling import Ask, Effect, Fetch, Log, Pull, bytes_of
+from dwd.geo.pulling import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import RealmId, RegionId
 from dwd.model.segment import Segment
+from dwd.model.units import MIB
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import Replicate, Shipped, StoreData
 from dwd.namespace.policies import effective, strongest
@@ -41,6 +42,8 @@ _WAIT_S: Final = 10.0  # of a question for what is new
 _ANSWER_S_MAX: Final = 5.0  # beyond that
 _BYTES_S_MAX: Final = 300.0  # for a segment: many are on their way at once, and a link may be slow
 _ACKS_S: Final = 0.2  # between two of them
+_ACKS_MAX: Final = 16  # wait: under way at once
+_ALONG_BYTES_MAX: Final = 16 * MIB  # drop: bytes that came with their commands and are not stored yet; they are fetched
 _GIVEN_UP_S: Final = 0.5  # between two looks whether another home was chosen, or the same
 _HELD_S: Final = 0.02  # between two looks whether what a change waits for has come from a third region
 _ANEW_S: Final = 0.2  # before another look at a state that said something unexpected
@@ -95,6 +98,10 @@ class Way:
         reply, payload = await self.calls.ask(self.region, replace(request, rate=self.rate()), _BYTES_S_MAX)
         if not isinstance(reply, SegmentBytes) or len(payload) < length:
             raise BadRequest(f"region {self.region} answers {type(reply).__name__} of {len(payload)} bytes")
+        return await self.keep(length, wanted, payload)
+
+    async def keep(self, length: int, wanted: Protection | None, payload: bytes) -> Segment:
+        """The same of bytes that have come."""
         buffer = new_buffer(length)
         buffer[:length] = memoryview(payload)[:length]
         with self.space.room_for(length):
@@ -111,6 +118,9 @@ class RegionPuller:
         self._way = way
         self._progress = way.progress
         self._stored: dict[LogIndex, Segment] = {}  # bytes that are here and not named yet
+        self._along: dict[LogIndex, bytes] = {}  # bytes that came with their commands
+        self._streams = random.getrandbits(62) + 1  # the number of the first: no other leader's, or earlier one's
+        self._told = LogIndex(0)  # how far we have said that we are, or are saying
         self._wake = trio.Event()
         self._logged = trio.Event()
         self._acks_s = _ACKS_S
@@ -129,7 +139,7 @@ class RegionPuller:
         self._progress.pull = pull
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._acknowledge)
+                nursery.start_soon(self._acknowledge, nursery)
                 while not pull.is_over and self._is_wanted(pull):
                     await self._turn(pull, nursery)
                 nursery.cancel_scope.cancel()
@@ -178,24 +188,39 @@ class RegionPuller:
     async def _ask(self, pull: Pull, effect: Ask) -> None:
         try:
             wait_s = 0.0 if self._progress.problem or pull.until else _WAIT_S  # its end is to be known at once
-            request = AskFeed(effect.after, wait_s, self._way.rate())
+            stream = self._streams + effect.stream if pull.until is None else 0
+            request = AskFeed(effect.after, wait_s, self._way.rate(), stream=stream)
             reply, _ = await self._way.calls.ask(self._region, request, wait_s + _ANSWER_S_MAX)
             if not isinstance(reply, Feed):
                 raise BadRequest(f"region {self._region} answers {type(reply).__name__}")
         except DwError as failure:
-            self._failed(pull, effect, failure)
+            if pull.awaits(effect):
+                self._failed(pull, effect, failure)
             return
+        if pull.awaits(effect):
+            await self._take(pull, effect, reply)
+
+    async def _take(self, pull: Pull, effect: Ask, reply: Feed) -> None:
         self._progress.told(reply, trio.current_time())
         self._acks_s = 0.0 if reply.awaited else _ACKS_S
         self._everywhere = reply.everywhere
-        if reply.torn and region_rows.is_witness(self._metadata.state):
-            await self._skip(effect.after, reply.upto)
+        is_torn = reply.torn and reply.upto > pull.last  # else other answers have brought it meanwhile
+        if is_torn and region_rows.is_witness(self._metadata.state):
+            await self._skip(pull.last, reply.upto)
             pull.is_over = True
-        elif reply.torn and pull.until is None:  # else it dropped nothing that is wanted: it never does that
+        elif is_torn and pull.until is None:  # else it dropped nothing that is wanted: it never does that
             _log.info("the outbox of region %d does not reach back to what is here: a whole sync comes", self._region)
             pull.is_over = self._progress.whole = True
         else:
-            pull.fed(effect.after, reply.entries, reply.upto)
+            self._hold(reply, pull.last)
+            page = Page(effect.after if reply.after is None else reply.after, reply.entries, reply.upto)
+            pull.fed(effect, page, reply.window)
+
+    def _hold(self, reply: Feed, last: LogIndex) -> None:
+        """Bytes that came along, until it is their turn."""
+        lengths = {entry.index: bytes_of(entry) for entry in reply.entries if entry.index > last}
+        if sum(map(len, self._along.values())) < _ALONG_BYTES_MAX:
+            self._along |= {index: data for index, data in reply.along if len(data) == lengths.get(index)}
 
     async def _skip(self, after: LogIndex, upto: LogIndex) -> None:
         """A witness goes on where the other's outbox begins: nobody will ask it for what is before that."""
@@ -214,7 +239,10 @@ class RegionPuller:
         index, length = effect.entry.index, bytes_of(effect.entry)
         try:
             wanted = self._protection_of(effect.entry)
-            self._stored[index] = await self._way.store(length, wanted, FetchSegment(index))
+            if index in self._along:
+                self._stored[index] = await self._way.keep(length, wanted, self._along.pop(index))
+            else:
+                self._stored[index] = await self._way.store(length, wanted, FetchSegment(index))
         except DwError as failure:
             self._failed(pull, effect, failure)
         else:
@@ -268,20 +296,36 @@ class RegionPuller:
         realms = region_rows.realms(self._metadata.state).values()
         return tuple((one.id, one.epoch, one.home) for one in realms if one.former and one.home != self._region)
 
-    async def _acknowledge(self) -> None:
+    async def _acknowledge(self, nursery: trio.Nursery) -> None:
         """Say what is here for good; at first what was here before, for nobody may have heard of it."""
-        acked = LogIndex(0)
+        places = trio.Semaphore(_ACKS_MAX)
+        while True:
+            await places.acquire()
+            nursery.start_soon(self._tell, await self._next_word(), places)
+            await trio.sleep(self._acks_s)
+
+    async def _next_word(self) -> TellAcked:
+        """When there is something to say, and a power cut cannot take it back."""
         while True:
             self._logged = trio.Event()
             record = self._record
             if is_given_up(self._metadata.state, self._region):
                 await trio.sleep(_GIVEN_UP_S)
-            elif record is not None and not record.torn and record.applied > acked:
-                word = TellAcked(record.applied, self._other_homes())
+            elif record is not None and not record.torn and record.applied > self._told:
+                word, self._told = TellAcked(record.applied, self._other_homes()), record.applied
                 await self._metadata.barrier()
-                with suppress(DwError):
-                    reply, _ = await self._way.calls.ask(self._region, word, _ANSWER_S_MAX)
-                    acked = record.applied if isinstance(reply, PeerDone) else acked
-                await trio.sleep(self._acks_s if acked == record.applied else _ACKS_S)
+                return word
             else:
                 await self._logged.wait()
+
+    async def _tell(self, word: TellAcked, place: trio.Semaphore) -> None:
+        """If the last that was said is not heard, it is said again."""
+        reply = None
+        with suppress(DwError):
+            reply, _ = await self._way.calls.ask(self._region, word, _ANSWER_S_MAX)
+        if not isinstance(reply, PeerDone):
+            await trio.sleep(_ACKS_S)
+            if self._told == word.index:
+                self._told = LogIndex(0)
+                self._logged.set()
+        place.release()

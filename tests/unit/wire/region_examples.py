@@ -37,7 +37,7 @@ _PORTION: Final = Portion(
 
 REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.JoinRegion(b"s" * 32, _VOLUME, "b", ("10.1.0.1:7420",), b"authority", witness=True),
-    wire.AskFeed(LogIndex(7), 10.0, 5, RegionId(3)),
+    wire.AskFeed(LogIndex(7), 10.0, 5, RegionId(3), 1 << 60),
     wire.FetchSegment(LogIndex(8)),
     wire.AskRegions((_REGION,)),
     wire.TellAcked(LogIndex(9), ((RealmId(0), 3, RegionId(1)),)),
@@ -58,7 +58,16 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RegionAccepted(RegionId(2), b"g" * 16, 7, (_REGION,), (_REALM,)),
-    wire.Feed((Shipped(LogIndex(8), 9, Unlink(_ROOT, b"\xff")),), LogIndex(8), 3, 4, everywhere=LogIndex(6)),
+    wire.Feed(
+        (Shipped(LogIndex(8), 9, Unlink(_ROOT, b"\xff")),),
+        LogIndex(8),
+        3,
+        4,
+        everywhere=LogIndex(6),
+        after=LogIndex(7),
+        window=16,
+        along=((LogIndex(8), b"x"),),
+    ),
     wire.SegmentBytes((1 << 64) - 1),
     wire.KnownRegions((_REGION,)),
     wire.SyncBegun(1 << 60, Begun(LogIndex(9), (_REALM,))),

@@ -40,7 +40,9 @@ SINCE_5: dict[str, dict[str, object]] = {  # what the examples say that earlier 
     "Feed": {"everywhere": 0},
 }
 SINCE_7: dict[str, dict[str, object]] = {
+    "AskFeed": {"stream": 0},
     "TellAcked": {"homes": ()},
+    "Feed": {"after": None, "window": 1, "along": ()},
 }
 GOLDEN = Path(__file__).parents[2] / "golden"
 VOLUME = VolumeId(b"v" * 16)

@@ -90,6 +90,7 @@ class Region:
 
     site: Site
     world: "World"
+    rate: int = 0  # as `dwd region limit` says
     levels: Levels = attrs.field(init=False)
     fail_over: FailOver = attrs.field(init=False)
     metadata: Metadata = attrs.field(init=False)
@@ -105,7 +106,8 @@ class Region:
         self.segments = cast("Segments", MemorySegments(self.site, Protection(1, 0)))
         self.levels = Levels(self.site.state, TrioClock())
         self.fail_over = FailOver(self.metadata, self.calls, TrioClock(), self.levels)
-        self.feeding = Feeding(self.metadata, self.segments, FileReader(self.site.state, self.segments))
+        reader = FileReader(self.site.state, self.segments)
+        self.feeding = Feeding(self.metadata, self.segments, reader, lambda _: self.rate)
         self.strong = StrongReads(self.metadata, self.calls, self.levels)
 
     async def pull(self, other: RegionId) -> None:
@@ -164,6 +166,7 @@ class World:
     regions: dict[RegionId, Region] = attrs.field(factory=dict)
     lost: set[RegionId] = attrs.field(factory=set)
     cut: set[tuple[RegionId, RegionId]] = attrs.field(factory=set)  # whom the first of each pair does not reach
+    asked: list[RegionRequest] = attrs.field(factory=list)
     delay_s: Callable[[RegionId, RegionId], float] = lambda *_: 0.025  # one way, of the next message
 
     def reaches(self, one: RegionId, other: RegionId) -> bool:
@@ -189,6 +192,7 @@ class Calls:
 
     async def ask(self, region: RegionId, request: RegionRequest, _: float) -> tuple[PeerReply, bytes]:
         """What a daemon would answer."""
+        self.world.asked.append(request)
         await self._cross(region)
         answer = await self._answer(self.world.regions[region], request)
         await self._cross(region)
@@ -213,7 +217,7 @@ class Calls:
                 reply, payload = await other.feeding.segment(request)
                 return reply, bytes(payload)
             case AskFeed(origin=0):
-                return await other.feeding.feed(request), b""
+                return await other.feeding.feed(self.sender, request), b""
             case AskWord():
                 return await other.fail_over.word(self.sender, request), b""
             case AskVote():
