@@ -7,8 +7,8 @@ import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.codec.memory import Buffer
+from dwd.gateways.peer_ports import PeerStream
 from dwd.model.errors import BadRequest
-from dwd.ports import PeerStream
 
 
 class PeerFrames:

@@ -18,13 +18,14 @@ import trio
 from dwd.gateways.brick_serving import BrickServing
 from dwd.gateways.peer_calls import CallServices, CallServing
 from dwd.gateways.peer_frames import PeerFrames
+from dwd.gateways.peer_ports import PeerListener, PeerStream
 from dwd.gateways.places import Place, Places
 from dwd.gateways.region_serving import RegionServices, RegionServing
 from dwd.model.errors import BadRequest, DwError, NotAMember, NotTrusted, Overloaded, Unreachable, VolumeMismatch
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, PEER_CONNECTIONS_MAX, PEER_STRANGERS_MAX
 from dwd.model.units import KIB
-from dwd.ports import CertificateIssuer, PeerListener, PeerStream
+from dwd.ports import CertificateIssuer
 from dwd.raft.types import Message
 from dwd.wire.brick_messages import BRICK_BODY_BYTES_MAX, IMAGE_BYTES_MAX
 from dwd.wire.failures import failed
