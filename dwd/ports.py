@@ -76,6 +76,21 @@ class Brick(Protocol):
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
         """Every shard file here, in no order; files that are none are passed over. Blocks."""
 
+    def set_aside(self, segment: SegmentId, index: ShardIndex) -> bool:
+        """Keep a shard out of sight for a grace; delete it if there is no room for that. Blocks. Raises BrickFault.
+
+        False: it stays as it is, for the brick's node is too old to keep it. One that is not there is no error.
+        """
+
+    def list_aside(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
+        """What was set aside, and may be there yet; 100,000 at most. Blocks. Raises BrickFault."""
+
+    def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
+        """Let what was set aside count again, durably, if it is of the segment with this digest; whether it was.
+
+        Blocks. Raises BrickFault.
+        """
+
     def space(self) -> BrickSpace:
         """Room on the device. Raises BrickFault."""
 

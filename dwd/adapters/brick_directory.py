@@ -277,14 +277,16 @@ class BrickDirectory:
         self._open.drop((segment, index))
 
     def set_aside(self, segment: SegmentId, index: ShardIndex) -> bool:
-        """Keep a shard out of sight for a grace; False: there is no room for that, and it stays. Blocks."""
+        """Keep a shard out of sight for a grace; delete it if there is no room for that. Blocks. Raises BrickFault."""
+        if not self._strays.keep(self._file(segment, index)):
+            self.remove_shard(segment, index)
         self._open.drop((segment, index))
-        return self._strays.keep(self._file(segment, index))
+        return True
 
-    def list_aside(self) -> list[tuple[SegmentId, ShardIndex]]:
+    def list_aside(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
         """What was set aside, and may be there yet. Asks no disk."""
         named = filter(None, map(_SHARD_NAME.fullmatch, self._strays.names()))
-        return [(SegmentId(int(match[1], 16)), ShardIndex(int(match[2]))) for match in named]
+        return ((SegmentId(int(match[1], 16)), ShardIndex(int(match[2]))) for match in named)
 
     def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
         """Let what was set aside count again, if it is of the segment with this digest. Blocks. Raises BrickFault."""

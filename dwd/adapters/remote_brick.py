@@ -25,18 +25,23 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.trace import TRACE, SpanKind, Stretch
 from dwd.ports import BrickSpace
 from dwd.wire.brick_messages import (
+    ASIDE_SINCE,
     BRICK_BODY_BYTES_MAX,
     AskSpace,
     BrickReply,
     BrickRequest,
+    ListAside,
     ListShards,
     ProbeBrick,
     ReadBody,
     ReadShard,
     RemoveShard,
     RoomThere,
+    SetAside,
     ShardBytes,
     ShardNames,
+    TakeBack,
+    TakenBack,
     VerifyShard,
     WriteShard,
     decode_brick_reply,
@@ -240,10 +245,49 @@ class RemoteBrick:
 
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
         """Every shard, in no order. Blocks; one who stops in the midst of it costs a connection."""
+        return self._list(ListShards(self._brick, self._uuid))
+
+    def set_aside(self, segment: SegmentId, index: ShardIndex) -> bool:
+        """Have a shard kept out of sight for a grace; False: its node is too old for that, and it stays. Blocks."""
+        if not self._keeps_aside():
+            return False
+        self._do(SetAside(self._brick, self._uuid, segment, index), _ANSWER_S_MAX)
+        return True
+
+    def list_aside(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
+        """What was set aside, and may be there yet; a node that is too old tells of nothing. Blocks."""
+        if self._keeps_aside():
+            yield from self._list(ListAside(self._brick, self._uuid))
+
+    def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
+        """Let what was set aside count again, if it is of the segment with this digest. Blocks. Raises BrickFault."""
+        if not self._keeps_aside():
+            return False
+        reply, _ = self._exchange(TakeBack(self._brick, self._uuid, segment, index, digest), _ANSWER_S_MAX, (), None)
+        if not isinstance(reply, TakenBack):
+            raise BrickFault(f"brick {self._brick} answers {type(reply).__name__}")
+        return reply.is_back
+
+    def space(self) -> BrickSpace:
+        """Room on the device, whose number no other node's device has. Raises BrickFault."""
+        reply, _ = self._exchange(AskSpace(self._brick, self._uuid), _ANSWER_S_MAX, (), None)
+        if not isinstance(reply, RoomThere):
+            raise BrickFault(f"brick {self._brick} answers {type(reply).__name__}")
+        return BrickSpace(reply.total, reply.free, self._lines.node << _DEVICE_BITS | reply.device)
+
+    # -- The exchange --------------------------------------------------------------------------------------------------
+
+    def _keeps_aside(self) -> bool:
+        """Whether its node knows of that: an older one would hang up."""
+        line = self._lines.borrow()
+        self._lines.give_back(line)
+        return line.protocol >= ASIDE_SINCE
+
+    def _list(self, request: ListShards | ListAside) -> Iterator[tuple[SegmentId, ShardIndex]]:
         line = self._lines.borrow()
         complete = False
         try:
-            self._ask(line, ListShards(self._brick, self._uuid), (), _ANSWER_S_MAX)
+            self._ask(line, request, (), _ANSWER_S_MAX)
             while not complete:
                 line.allow(_ANSWER_S_MAX)
                 reply, _ = self._hear(line, None)
@@ -258,15 +302,6 @@ class RemoteBrick:
             if not complete:
                 line.close()
             self._lines.give_back(line)
-
-    def space(self) -> BrickSpace:
-        """Room on the device, whose number no other node's device has. Raises BrickFault."""
-        reply, _ = self._exchange(AskSpace(self._brick, self._uuid), _ANSWER_S_MAX, (), None)
-        if not isinstance(reply, RoomThere):
-            raise BrickFault(f"brick {self._brick} answers {type(reply).__name__}")
-        return BrickSpace(reply.total, reply.free, self._lines.node << _DEVICE_BITS | reply.device)
-
-    # -- The exchange --------------------------------------------------------------------------------------------------
 
     def _do(self, request: BrickRequest, within_s: float, payload: Sequence[bytes | memoryview] = ()) -> None:
         reply, _ = self._exchange(request, within_s, payload, None)

@@ -9,7 +9,7 @@ import errno
 import mmap
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import trio
 import xxhash
@@ -29,14 +29,18 @@ from dwd.wire.brick_messages import (
     AskSpace,
     BrickReply,
     BrickRequest,
+    ListAside,
     ListShards,
     ProbeBrick,
     ReadBody,
     ReadShard,
     RemoveShard,
     RoomThere,
+    SetAside,
     ShardBytes,
     ShardNames,
+    TakeBack,
+    TakenBack,
     VerifyShard,
     WriteShard,
     decode_traced_brick_request,
@@ -49,6 +53,7 @@ _THREADS_MAX: Final = 16  # of one brick: the next request waits for one of thes
 _ANSWER_S_MAX: Final = 12.0  # then the caller gets a fault, before it gives up by itself
 
 _T = TypeVar("_T")
+_Done: TypeAlias = WriteShard | VerifyShard | RemoveShard | SetAside | ProbeBrick  # answered by PeerDone
 
 
 class BrickServing:
@@ -81,8 +86,9 @@ class BrickServing:
         payload: Buffer = b""
         try:
             brick = self._brick(request)
-            if isinstance(request, ListShards):
-                return await self._list(frames, frame.correlation, brick)
+            if isinstance(request, ListShards | ListAside):
+                names = brick.list_shards() if isinstance(request, ListShards) else brick.list_aside()
+                return await self._list(frames, frame.correlation, brick, names)
             image = memoryview(frame.payload)[: frame.payload_length]
             reply, payload = await self._in_thread(brick, lambda: self._perform(brick, request, image))
         except DwError as failure:
@@ -104,8 +110,9 @@ class BrickServing:
             return await trio.to_thread.run_sync(work, limiter=limiter, abandon_on_cancel=True)
         raise BrickFault(f"brick {brick.id} has not answered for {_ANSWER_S_MAX:.0f} s")
 
-    async def _list(self, frames: PeerFrames, correlation: int, brick: Brick) -> bool:
-        names = brick.list_shards()
+    async def _list(
+        self, frames: PeerFrames, correlation: int, brick: Brick, names: Iterator[tuple[SegmentId, ShardIndex]]
+    ) -> bool:
         while True:
             some = await self._in_thread(brick, lambda: _some(names))
             complete = len(some) < NAMES_MAX
@@ -122,6 +129,19 @@ class BrickServing:
                 return _read(brick, request)
             case ReadBody():
                 return _read_body(brick, request)
+            case TakeBack():
+                return TakenBack(brick.take_back(request.segment, request.index, request.digest)), b""
+            case AskSpace():
+                space = brick.space()
+                return RoomThere(space.total, space.free, space.device), b""
+            case ListShards() | ListAside():
+                raise BadRequest("a list is not made at once")
+            case _:
+                self._do(brick, request, image)
+                return PeerDone(), b""
+
+    def _do(self, brick: Brick, request: _Done, image: memoryview) -> None:
+        match request:
             case WriteShard():
                 self._check_image(request, image)
                 brick.write_shard(request.segment, request.index, [image[:HEADER_BYTES], image[HEADER_BYTES:]])
@@ -129,14 +149,10 @@ class BrickServing:
                 brick.verify_shard(request.segment, request.index)
             case RemoveShard():
                 brick.remove_shard(request.segment, request.index)
-            case AskSpace():
-                space = brick.space()
-                return RoomThere(space.total, space.free, space.device), b""
+            case SetAside():
+                brick.set_aside(request.segment, request.index)
             case ProbeBrick():
                 brick.probe()
-            case ListShards():
-                raise BadRequest("a list is not made at once")
-        return PeerDone(), b""
 
     def _check_image(self, request: WriteShard, image: memoryview) -> None:
         """Raises CorruptShard, FormatTooNew: it is not the shard that it should be."""

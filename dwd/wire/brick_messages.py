@@ -20,6 +20,7 @@ from dwd.wire.peer_messages import PeerDone, PeerFailed, Traced, checked_context
 NAMES_MAX: Final = 4096  # of shards in one ShardNames
 IMAGE_BYTES_MAX: Final = HEADER_BYTES + SEGMENT_BYTES_MAX  # of a shard: the whole segment where it has no others
 BRICK_BODY_BYTES_MAX: Final = 128 * KIB
+ASIDE_SINCE: Final = 7  # version of the protocol: SetAside, ListAside, TakeBack
 
 
 class ProbeBrick(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -91,8 +92,44 @@ class AskSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
     uuid: bytes
 
 
+class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """Keep a shard out of sight for a grace, or delete it if there is no room for that -> PeerDone."""
+
+    brick: BrickId
+    uuid: bytes
+    segment: SegmentId
+    index: ShardIndex
+
+
+class ListAside(msgspec.Struct, frozen=True, array_like=True, tag=10):
+    """What was set aside -> ShardNames, as many as it takes."""
+
+    brick: BrickId
+    uuid: bytes
+
+
+class TakeBack(msgspec.Struct, frozen=True, array_like=True, tag=11):
+    """Let a shard that was set aside count again, if it is of the segment with this digest -> TakenBack."""
+
+    brick: BrickId
+    uuid: bytes
+    segment: SegmentId
+    index: ShardIndex
+    digest: bytes
+
+
 BrickRequest: TypeAlias = (
-    ProbeBrick | WriteShard | ReadShard | ReadBody | VerifyShard | RemoveShard | ListShards | AskSpace
+    ProbeBrick
+    | WriteShard
+    | ReadShard
+    | ReadBody
+    | VerifyShard
+    | RemoveShard
+    | ListShards
+    | AskSpace
+    | SetAside
+    | ListAside
+    | TakeBack
 )
 
 
@@ -117,7 +154,13 @@ class RoomThere(msgspec.Struct, frozen=True, array_like=True, tag=66):
     device: int
 
 
-BrickReply: TypeAlias = PeerDone | PeerFailed | ShardBytes | ShardNames | RoomThere
+class TakenBack(msgspec.Struct, frozen=True, array_like=True, tag=67):
+    """Whether the shard was kept, and is in its place again."""
+
+    is_back: bool
+
+
+BrickReply: TypeAlias = PeerDone | PeerFailed | ShardBytes | ShardNames | RoomThere | TakenBack
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _request_decoder: Final[msgspec.msgpack.Decoder[BrickRequest]] = msgspec.msgpack.Decoder(BrickRequest)

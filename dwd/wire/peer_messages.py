@@ -43,7 +43,7 @@ from dwd.wire.region_messages import (
 )
 
 PEER_PROTOCOL_LEAST: Final = 1
-# 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests; 7: levels Quorum and Strong
+# 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests; 7: strong reads, shards set aside
 PEER_PROTOCOL_MOST: Final = 7
 TRACED_SINCE: Final = 3
 _DIGEST_BYTES: Final = 16

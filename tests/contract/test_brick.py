@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from dwd.adapters import kept_strays
 from dwd.adapters.brick_directory import BrickDirectory, create_brick
 from dwd.adapters.remote_brick import BrickLines, open_remote_brick
-from dwd.codec.shard_header import HEADER_BYTES
+from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
 from dwd.ec.segment_image import build_shards
 from dwd.gateways import brick_serving
 from dwd.model.errors import BrickFault, CorruptShard, ShardMissing, VolumeMismatch
@@ -19,6 +20,8 @@ from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.ports import Brick
+from dwd.wire import peer_messages
+from dwd.wire.brick_messages import ASIDE_SINCE, NAMES_MAX
 from tests.peers.plant import ONE, TWO, Cluster, Served, serving
 from tests.unit.adapters.brick import BRICK, INDEX, OTHER, SEGMENT, VOLUME, file_of, flip, shards
 
@@ -194,6 +197,39 @@ def test_every_shard_is_listed(subject: Subject) -> None:
     assert set(subject.brick.list_shards()) == names
 
 
+def test_what_is_set_aside_comes_back_for_its_own_segment(subject: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Meanwhile it is neither read nor listed, also if it was open; setting it aside again is no error."""
+    monkeypatch.setattr(kept_strays, "reserve_bytes", lambda _: 0)
+    brick, (page, body) = subject.brick, shards()[INDEX]
+    digest = decode_shard_header(page).digest
+    brick.write_shard(SEGMENT, INDEX, (page, body))
+    brick.read(SEGMENT, INDEX, 0, 1, wait=True)
+    assert brick.set_aside(SEGMENT, INDEX)
+    assert brick.set_aside(SEGMENT, INDEX)
+    assert not brick.take_back(SEGMENT, INDEX, bytes(32))
+    assert (list(brick.list_shards()), list(brick.list_aside())) == ([], [(SEGMENT, INDEX)])
+    with pytest.raises(ShardMissing):
+        brick.read(SEGMENT, INDEX, 0, 1, wait=True)
+    assert brick.take_back(SEGMENT, INDEX, digest)
+    assert brick.read(SEGMENT, INDEX, 0, len(body), wait=True) == body
+    assert not brick.take_back(SEGMENT, INDEX, digest)
+
+
+def test_without_room_it_is_deleted_instead(subject: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Strays must not make a volume full."""
+    monkeypatch.setattr(kept_strays, "reserve_bytes", lambda total: total)
+    subject.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
+    assert subject.brick.set_aside(SEGMENT, INDEX)
+    assert (list(subject.brick.list_shards()), list(subject.brick.list_aside())) == ([], [])
+
+
+def test_all_that_is_aside_is_listed(subject: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
+    """More than one page of them, too."""
+    names = [(SegmentId(number), INDEX) for number in range(NAMES_MAX + 1)]
+    monkeypatch.setattr(kept_strays.KeptStrays, "names", lambda _: [f"{one:016x}.{index}" for one, index in names])
+    assert list(subject.brick.list_aside()) == names
+
+
 def test_damage_is_found(subject: Subject) -> None:
     """A flipped byte of the body is found by reading and by verifying, and the message has its place."""
     page, body = shards()[INDEX]
@@ -281,6 +317,18 @@ def test_bytes_that_changed_on_their_way_are_not_used(remote: Subject, monkeypat
     for asking in ways_to_read(remote.brick, len(shards()[INDEX][1]))[:2]:
         with pytest.raises(CorruptShard, match=r"shard 0000010000000123\.2: it was damaged on its way from node 1"):
             asking()
+
+
+def test_a_node_that_is_too_old_to_set_aside_loses_nothing(remote: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is not asked, and nothing fails: the shard stays until that node is brought up to date."""
+    monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", ASIDE_SINCE - 1)  # the side that listens
+    remote.lines.close()
+    page, body = shards()[INDEX]
+    remote.brick.write_shard(SEGMENT, INDEX, (page, body))
+    assert not remote.brick.set_aside(SEGMENT, INDEX)
+    assert list(remote.brick.list_aside()) == []
+    assert not remote.brick.take_back(SEGMENT, INDEX, decode_shard_header(page).digest)
+    remote.brick.verify_shard(SEGMENT, INDEX)
 
 
 def test_a_node_that_was_restarted_is_called_anew(remote: Subject) -> None:

@@ -195,23 +195,23 @@ class BrickCalls:
             finally:
                 self._bricks.report(brick.id, trio.current_time() - began if timed else None, failure)
 
-    async def remove(self, brick: Brick, removal: Callable[[], None]) -> None:
+    async def remove(self, brick: Brick, removal: Callable[[], _T]) -> _T:
         """Perform what takes a shard away. Raises BrickFault.
 
         One that is given up counts as a late write: it must not take a shard that is named there anew meanwhile.
         """
         ended, token = threading.Event(), trio.lowlevel.current_trio_token()
 
-        def perform() -> None:
+        def perform() -> _T:
             try:
-                removal()
+                return removal()
             finally:
                 ended.set()
                 with suppress(trio.RunFinishedError):
                     token.run_sync_soon(self._bricks.write_ended, brick.id, ended)
 
         try:
-            await self.call(brick, perform)
+            return await self.call(brick, perform)
         except BrickFault:
             if not ended.is_set():
                 self._bricks.write_is_late(brick.id, ended)

@@ -217,7 +217,8 @@ class GarbageCollector:
         self._swept[brick] = _Swept(trio.current_time(), appearances, leavings, leading=self._part.leads())
         found: list[ShardFile] = []
         with suppress(BrickFault, KeyError):  # it went: it is swept when it comes back
-            await self._segments.aside.take_back(brick, self._metadata.state.find_segment)
+            if self._part.leads():  # it is the leader's healer that must hear of them
+                await self._segments.aside.take_back(brick, self._metadata.state.find_segment)
             async with aclosing(shards_on(self._segments.bricks[brick])) as pieces:
                 async for piece in pieces:
                     strays = await self._strays_of(brick, piece)
@@ -282,7 +283,7 @@ class GarbageCollector:
         return [shard for shard in doubtful if self._is_unnamed(shard) and not await self._remove_stray(shard)]
 
     async def _remove_stray(self, shard: ShardFile) -> bool:
-        """Whether it has gone: somebody may have it in hand, its brick may fail, and nobody may lead."""
+        """Whether it has gone: somebody may have it in hand, its brick may fail or not keep it, nobody may lead."""
         try:
             if not self._is_certain(shard):
                 await self._metadata.refresh()  # many may have been removed since the last, and another may lead
@@ -290,9 +291,10 @@ class GarbageCollector:
                 return False
             with self._claims.claim(shard.segment):
                 await self._metadata.barrier()  # who named another brick for it must outlive a power cut
-                is_unknown = self._record_of(shard) is None
-                remove = self._segments.aside.put if is_unknown else self._segments.remove_shard
-                await remove(shard.segment, shard.index, shard.brick)
+                if self._record_of(shard) is not None:
+                    await self._segments.remove_shard(shard.segment, shard.index, shard.brick)
+                elif not await self._segments.aside.put(shard.segment, shard.index, shard.brick):
+                    return False
         except (BrickFault, Unreachable, Overloaded):
             return False
         self.strays_removed += 1

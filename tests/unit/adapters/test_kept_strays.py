@@ -28,7 +28,7 @@ def brick(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> BrickDirectory:
 def test_it_comes_back_for_its_own_segment_only(brick: BrickDirectory) -> None:
     """Another segment may have been given its id."""
     brick.space()
-    assert (list(brick.list_shards()), brick.list_aside()) == ([], [SHARD])
+    assert (list(brick.list_shards()), list(brick.list_aside())) == ([], [SHARD])
     assert not brick.take_back(*SHARD, bytes(32))
     assert brick.take_back(*SHARD, IMAGE.digest)
     brick.verify_shard(*SHARD)
@@ -47,5 +47,5 @@ def test_a_disk_that_is_short_keeps_none(brick: BrickDirectory, monkeypatch: pyt
     monkeypatch.setattr(kept_strays, "reserve_bytes", lambda _: GIB * GIB)
     brick.space()
     brick.write_shard(*SHARD, IMAGE.shards[0])
-    assert not brick.set_aside(*SHARD)
-    assert list((brick.path / "strays").iterdir()) == []
+    assert brick.set_aside(*SHARD)
+    assert (list(brick.list_shards()), list((brick.path / "strays").iterdir())) == ([], [])

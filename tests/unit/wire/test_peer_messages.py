@@ -90,6 +90,9 @@ BRICK_REQUESTS: list[brick.BrickRequest] = [
     brick.RemoveShard(*PLACE),
     brick.ListShards(*PLACE[:2]),
     brick.AskSpace(*PLACE[:2]),
+    brick.SetAside(*PLACE),
+    brick.ListAside(*PLACE[:2]),
+    brick.TakeBack(*PLACE, b"d" * 32),
 ]
 BRICK_REPLIES: list[brick.BrickReply] = [
     wire.PeerDone(),
@@ -97,6 +100,7 @@ BRICK_REPLIES: list[brick.BrickReply] = [
     brick.ShardBytes((1 << 64) - 1),
     brick.ShardNames(((SegmentId(1 << 40 | 5), ShardIndex(2)),), complete=True),
     brick.RoomThere(3, 2, 1),
+    brick.TakenBack(is_back=True),
 ]
 CONTEXT = b"t" * 16 + b"s" * 8
 TRACED = (wire.encode_peer(REQUESTS[0]), brick.encode_brick(BRICK_REQUESTS[2]))
