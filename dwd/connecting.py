@@ -411,7 +411,7 @@ def _answering(
         Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot, work.mirroring.verify),
         BrickOperations(register, mover, snapshots, rate, lambda: ground.opened.wal.counting),
         BrickReplacing(register, mover, healer, snapshots, room_of, rate),
-        Questions(register, healer, snapshots, rate),
+        Questions(register, healer, snapshots, rate, led.nodes.spare_voters),
         protecting,
         work.scrubber,
         healer,

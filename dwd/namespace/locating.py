@@ -101,20 +101,21 @@ def holders(state: State, segments: Iterable[SegmentId]) -> Iterator[tuple[Segme
             yield number, inode, size
 
 
-def exposures(state: State, judge: Callable[[Segment], int]) -> Iterator[Exposure]:
-    """Every file with bytes in segments, in the order of inodes, orphans too; `judge` says something of a segment."""
+def exposures(state: State, judge: Callable[[Segment], int], inline: int) -> Iterator[Exposure]:
+    """Every file with bytes, in the order of inodes, orphans too.
+
+    `judge` says something of a segment; `inline` is what is said of bytes that lie in the metadata.
+    """
     known: dict[SegmentId, int | None] = {}
     current, held = InodeNumber(0), Counter[int]()
     for key, raw in state.store.range(*keys.table(b"E")):
         extent = records.EXTENT.decode(raw)
-        if extent.inline:
-            continue
         number = InodeNumber(keys.number_of(key))
         if number != current:
             if held:
                 yield Exposure(current, dict(held))
             current, held = number, Counter()
-        said = _judged(state, extent.segment, judge, known)
+        said = inline if extent.inline else _judged(state, extent.segment, judge, known)
         if said is not None:
             held[said] += extent.length
     if held:

@@ -63,6 +63,11 @@ def margin(segment: Segment, missing: Collection[ShardIndex]) -> int:
     return segment.protection.m - len(missing)
 
 
+def fate_at(left: int) -> Fate:
+    """Of what misses something, and may lose so many more."""
+    return Fate.UNREADABLE if left < 0 else Fate.ZERO_MARGIN if left == 0 else Fate.DEGRADED
+
+
 def what_if(
     segments: Iterable[Segment],
     lost: Collection[BrickId],
@@ -78,7 +83,7 @@ def what_if(
         if not missing:
             continue
         left = margin(segment, missing)
-        fate = Fate.UNREADABLE if left < 0 else Fate.ZERO_MARGIN if left == 0 else Fate.DEGRADED
+        fate = fate_at(left)
         fates[segment.id] = fate
         tallies[fate] = tallies[fate].plus(segment)
         rebuild += len(missing) * shard_bytes(segment) if left >= 0 else 0

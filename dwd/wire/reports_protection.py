@@ -80,7 +80,7 @@ class WhatIfReport(Report, frozen=True, kw_only=True):
 
     lost: tuple[int, ...]
     missing_now: tuple[int, ...]
-    files: int  # with bytes in segments, of the whole volume
+    files: int  # with bytes, of the whole volume
     bytes: ByteCount
     exposed: tuple[ExposureRow, ...]
     rebuild_bytes: ByteCount  # of shards, until all that is readable has its protection again

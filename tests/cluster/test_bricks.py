@@ -41,3 +41,14 @@ def test_orphans_are_kept_on_the_bricks_of_other_nodes_too(cluster: Cluster) -> 
     first.serve()
     wait_until(lambda: all(path.exists() for path in kept), "every brick has set its orphan aside", 30)
     assert (first.mount() / "file").read_bytes() == _CONTENT
+
+
+def test_what_if_nodes_are_lost(cluster: Cluster) -> None:
+    """Each node counts the smallest files, too; without two of three there are no metadata, and so no files."""
+    durably(cluster.machines[0].path / "small", b"abc")
+    for machine in cluster.machines[:2]:
+        files = machine.ask("where", "/")
+        for lost, fate in ((["node:1"], "zero-margin"), (["node:2", "node:3"], "unreadable")):
+            (row,) = machine.ask("what-if lose", *lost)["exposed"]
+            assert (row["fate"], row["files"], row["bytes"]) == (fate, files["files"], files["size"])
+            assert "/small" in row["some"]

@@ -315,6 +315,13 @@ class NodeOperations:
             reasons=tuple(reasons),
         )
 
+    def spare_voters(self, lost: Collection[NodeId]) -> int | None:
+        """How many more voters may go, without these nodes and those that are not heard; None: none would lack."""
+        halves = _deciding(self.group.members)
+        voters = {voter for half in halves for voter in half}
+        left = {one for one in voters.difference(lost) if one == self.group.node_id or self.reach.is_heard(one)}
+        return None if left == voters else min(len(left.intersection(half)) - _majority(half) for half in halves)
+
     # ---- what they share ----
 
     def _answers(self, node: NodeId) -> bool:

@@ -15,7 +15,7 @@ from dwd.model.shown import shown_name
 from dwd.namespace.locating import exposures, paths
 from dwd.namespace.state import State
 from dwd.placement.holdings import shard_bytes
-from dwd.placement.losses import Fate, margin, missing_shards
+from dwd.placement.losses import Fate, fate_at, margin, missing_shards
 from dwd.placement.rendezvous import Candidate, Chooser
 from dwd.placement.takers import Takers
 from dwd.services.metadata.snapshots import BEAT_EVERY, Beat
@@ -54,7 +54,7 @@ class Exposed:
     """The answer."""
 
     rows: tuple[ExposureRow, ...]  # of those fates that there are
-    files: int  # with bytes in segments, of the whole volume
+    files: int  # with bytes, of the whole volume
     bytes: int
     rebuild_bytes: int  # of shards, to have all that is readable at full width again
     touched_bytes: int  # read and written for that
@@ -70,10 +70,7 @@ def judge_loss(gone: Collection[BrickId], bad: BadShards) -> Judge:
 
     def judge(segment: Segment) -> Judged | None:
         missing = missing_shards(segment, gone, bad(segment))
-        if not missing:
-            return None
-        left = margin(segment, missing)
-        return Judged(Fate.UNREADABLE if left < 0 else Fate.ZERO_MARGIN if left == 0 else Fate.DEGRADED, missing)
+        return Judged(fate_at(margin(segment, missing)), missing) if missing else None
 
     return judge
 
@@ -82,6 +79,11 @@ def judge_loss_of(brick: BrickId, gone: Collection[BrickId], bad: BadShards) -> 
     """The same, of the segments that have a shard on one brick."""
     judge = judge_loss({*gone, brick}, bad)
     return lambda segment: judge(segment) if brick in segment.bricks else None
+
+
+def judge_silence(_: Segment) -> Judged:
+    """Where the metadata do not answer, no segment is found."""
+    return Judged(Fate.UNREADABLE, ())
 
 
 def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> Judge:
@@ -96,14 +98,17 @@ def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> Judge:
     return judge
 
 
-def expose(state: State, judge: Judge, limit: int, beat: Beat, takers: Takers | None = None) -> Exposed:
+def expose(
+    state: State, judge: Judge, limit: int, beat: Beat, takers: Takers | None = None, inline: Fate | None = None
+) -> Exposed:
     """Count it all. A file counts once, by the worst that becomes of it; its bytes count by what becomes of each.
 
-    `takers`: who could take what is built anew.
+    `takers`: who could take what is built anew. `inline`: what becomes of bytes that lie in the metadata.
     """
     files, sizes, segments = Counter[int](), Counter[int](), Counter[int]()
     first: dict[int, list[InodeNumber]] = {code: [] for code in range(_SOUND)}
-    for exposure in _beaten(exposures(state, lambda segment: _code(judge(segment))), beat):
+    of_inline = _SOUND if inline is None else _FATES.index(inline)
+    for exposure in _beaten(exposures(state, lambda segment: _code(judge(segment)), of_inline), beat):
         worst = min(exposure.bytes)
         files[worst] += 1
         sizes.update(exposure.bytes)
@@ -128,7 +133,7 @@ def expose(state: State, judge: Judge, limit: int, beat: Beat, takers: Takers | 
             some=tuple(_shown(names.get(number), number) for number in first[code]),
         )
         for code, fate in enumerate(_FATES)
-        if segments[code]
+        if segments[code] or sizes[code]
     )
     return Exposed(rows, files.total(), sizes.total(), rebuild, touched, homeless)
 

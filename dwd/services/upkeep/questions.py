@@ -10,7 +10,7 @@ from typing import Final, Literal
 import attrs
 
 from dwd.model.errors import Refusal, UnknownBrick
-from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, SegmentId
+from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, NodeId, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
@@ -19,19 +19,19 @@ from dwd.namespace.locating import Portion, portions, resolve
 from dwd.namespace.queries import list_directory
 from dwd.namespace.state import State
 from dwd.placement.holdings import shard_bytes
-from dwd.placement.losses import margin, missing_shards
+from dwd.placement.losses import Fate, fate_at, margin, missing_shards
 from dwd.placement.takers import Takers, WithinRoom
 from dwd.services.metadata.snapshots import BEAT_EVERY, Beat, ShowProgress, Snapshots
 from dwd.services.segments.diagnosis import candidates
 from dwd.services.upkeep.brick_register import BrickRegister
-from dwd.services.upkeep.exposure import BadShards, Exposed, expose, judge_loss
+from dwd.services.upkeep.exposure import BadShards, expose, judge_loss, judge_silence
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.pace import Rate
 from dwd.wire.reports_protection import BrickShare, SegmentPlace, WhatIfReport, WhereReport
 
 _PAGE: Final = 256  # entries of a directory, or extents of a file
 _NODE: Final = "node:"
-_ALL_GONE: Final = "no node would be left: the metadata go too, and with them the smallest files, which lie in them"
+_SILENT: Final = "too few voters would be left for the metadata: no file could be read until enough of them are back"
 
 
 @attrs.define
@@ -137,6 +137,7 @@ class Questions:
     healer: Healer
     snapshots: Snapshots
     rate: Callable[[], Rate]
+    spare_voters: Callable[[Collection[NodeId]], int | None]  # without these nodes; None: no voter would lack
 
     async def where(self, path: str, limit: int, show: ShowProgress) -> WhereReport:
         """Where the bytes of a file are, or of everything in a directory. Raises NamespaceRefusal."""
@@ -170,14 +171,16 @@ class Questions:
         )
 
     async def what_if(self, names: Collection[str], limit: int, show: ShowProgress) -> WhatIfReport:
-        """What would be without these bricks, and those that are missing already. Raises UnknownBrick."""
+        """What would be without these bricks or nodes, and those that are missing already. Raises UnknownBrick."""
         lost = self._named(names)
         missing_now = {record.id for record in self.register.present()} & self.register.absent()
         gone = lost | self.register.absent()
-        judge = judge_loss(gone, self.healer.bad_shards())
+        inline = self._fate_of_metadata(names)
+        is_silent = inline is Fate.UNREADABLE
+        judge = judge_silence if is_silent else judge_loss(gone, self.healer.bad_shards())
         left = [one for one in candidates(self.register.bricks, within_reserve=True) if one.brick not in gone]
         takers = Takers(left, WithinRoom(left, self.register.bricks.rooms()))  # healing may use the reserve
-        found: Exposed = await self.snapshots.ask(lambda state, beat: expose(state, judge, limit, beat, takers), show)
+        found = await self.snapshots.ask(lambda state, beat: expose(state, judge, limit, beat, takers, inline), show)
         rate = self.rate()
         return WhatIfReport(
             lost=tuple(sorted(lost)),
@@ -188,14 +191,15 @@ class Questions:
             rebuild_bytes=found.rebuild_bytes,
             rate=round(rate.bytes_per_s),
             rate_is=rate.source,
-            seconds=None if found.homeless else rate.seconds(found.touched_bytes),
+            seconds=None if found.homeless or is_silent else rate.seconds(found.touched_bytes),
             waiting=found.homeless,
-            warning=_ALL_GONE if self._takes_the_metadata(names) else _never(found.homeless) if found.homeless else "",
+            warning=_SILENT if is_silent else _never(found.homeless) if found.homeless else "",
         )
 
-    def _takes_the_metadata(self, names: Collection[str]) -> bool:
-        """Whether every node is named."""
-        return all(f"{_NODE}{one.node}" in names for one in self.register.present())
+    def _fate_of_metadata(self, names: Collection[str]) -> Fate | None:
+        """They are lost with nodes, not with bricks: each data folder has them."""
+        spare = self.spare_voters({one.node for one in self.register.present() if f"{_NODE}{one.node}" in names})
+        return None if spare is None else fate_at(spare)
 
     def _named(self, names: Collection[str]) -> set[BrickId]:
         """The bricks that were said: by id, or all of a node."""

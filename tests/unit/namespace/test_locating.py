@@ -100,7 +100,7 @@ def test_holders(volume: Volume) -> None:
 
 
 def test_exposures(volume: Volume) -> None:
-    """Every byte in a segment is counted once, by what is said of its segment; each segment is judged once."""
+    """Every byte is counted once, by what is said of its segment, or of inline ones; each segment is judged once."""
     files = [volume.make(b"%d" % i).number for i in range(3)]
     shared, own = volume.segment(bytes(60), RS), volume.segment(bytes(100), MIRROR)
     volume.do(StoreData(shared, tuple(FileData(n, ((0, 20, 20 * i),)) for i, n in enumerate(files))))
@@ -112,10 +112,10 @@ def test_exposures(volume: Volume) -> None:
         judged.append(segment.id)  # type: ignore[attr-defined]
         return segment.protection.m  # type: ignore[attr-defined, no-any-return]
 
-    found = list(exposures(volume.state, margin))
-    assert found == [Exposure(files[0], {2: 20}), Exposure(files[1], {2: 20, 1: 100})]
+    found = list(exposures(volume.state, margin, 9))
+    assert found == [Exposure(files[0], {2: 20}), Exposure(files[1], {2: 20, 1: 100}), Exposure(files[2], {9: 20})]
     assert judged == [shared.id, own.id]
-    assert sum(sum(e.bytes.values()) for e in found) == volume.state.volume.stored_bytes
+    assert sum(sum(e.bytes.values()) for e in found[:2]) == volume.state.volume.stored_bytes
 
 
 def test_exposure_of_a_segment_without_a_record(volume: Volume) -> None:
@@ -127,7 +127,7 @@ def test_exposure_of_a_segment_without_a_record(volume: Volume) -> None:
     assert raw is not None
     volume.write(file, 10, b"defg")
     volume.store.delete(keys.segment(first))
-    assert list(exposures(volume.state, lambda _: 7)) == [Exposure(file, {7: 4})]
+    assert list(exposures(volume.state, lambda _: 7, 9)) == [Exposure(file, {7: 4})]
     volume.store.put(keys.segment(first), raw)
 
 

@@ -64,7 +64,7 @@ class Office:
         self.register = BrickRegister(plant.metadata, plant.segments, self.places, self.open)
         self.bricks = BrickOperations(self.register, plant.mover, snapshots, rate, lambda: {BrickId(1)})
         self.replacing = BrickReplacing(self.register, plant.mover, plant.healer, snapshots, room_of, rate)
-        self.questions = Questions(self.register, plant.healer, snapshots, rate)
+        self.questions = Questions(self.register, plant.healer, snapshots, rate, lambda lost: -1 if lost else None)
         self.protecting = Protecting(self.register, plant.converter, snapshots, protection, rate)
         self.stopped = False
         answering = Answering(

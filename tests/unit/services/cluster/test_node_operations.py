@@ -278,6 +278,15 @@ async def test_ok_to_stop(yard: Yard) -> None:
     assert "only witnesses" in (await yard.nodes.ok_to_stop(["n1"])).reasons[0]
 
 
+async def test_spare_voters(yard: Yard) -> None:
+    """Of four three are needed; who is away counts as lost, and who does not vote does not count."""
+    assert [yard.nodes.spare_voters(lost) for lost in ((), (TWO,), (ONE, TWO))] == [None, 0, -1]
+    yard.group.away = {THREE}
+    assert [yard.nodes.spare_voters(lost) for lost in ((), (TWO,), (THREE,))] == [0, -1, 0]
+    yard.group.away, yard.group.members = set(), Configuration((ONE, TWO, THREE), learners=(FOUR,))
+    assert yard.nodes.spare_voters((FOUR,)) is None
+
+
 async def test_a_node_without_a_vote_is_not_counted_on(yard: Yard, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that has lost part of its log answers, and could help to elect nobody."""
     monkeypatch.setattr(node_operations, "_SETTLING_S_MAX", 0.05)

@@ -12,7 +12,7 @@ from dwd.model.errors import NamespaceRefusal, Refusal, UnknownBrick
 from dwd.model.ids import ROOT, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
-from dwd.namespace.commands import Link, SetPolicy, Unlink
+from dwd.namespace.commands import FileData, Link, SetPolicy, StoreData, Unlink
 from dwd.wire.reports_bricks import ExposureRow
 from dwd.wire.reports_protection import WhatIfReport, WhereReport
 from dwd.wire.verbs_protection import WhatIfLoseRequest, WhereRequest
@@ -140,6 +140,34 @@ async def test_what_if_counts_what_is_missing_already(office: Office) -> None:
     assert (row.fate, row.files, len(row.some), row.some[0]) == ("zero-margin", 30, 3, "/file 0")
     assert found.rebuild_bytes == on_disk_of(office, 1) * 2
     assert (await what_if(office, "node:1")).exposed[0].fate == "unreadable"
+
+
+async def test_the_smallest_files_go_with_the_metadata(office: Office) -> None:
+    """No brick takes them; the only node does. A file with bytes of both kinds counts once."""
+    small, mixed = office.plant.make(b"small"), office.plant.make(b"mixed")
+    await office.plant.write(mixed)
+    inline = (FileData(small, (), ((0, b"abc"),)), FileData(mixed, (), ((LENGTH, b"defg"),)))
+    office.plant.do(StoreData(None, inline))
+    found = await what_if(office, *range(1, 7))
+    assert (found.files, found.bytes) == (2, LENGTH + 7)
+    assert found.exposed == (ExposureRow(fate="unreadable", files=1, bytes=LENGTH, segments=1, some=("/mixed",)),)
+    (row,) = (await what_if(office, "node:1")).exposed
+    assert row == ExposureRow(fate="unreadable", files=2, bytes=LENGTH + 7, segments=1, some=("/small", "/mixed"))
+
+
+@pytest.mark.parametrize(("spare", "fate"), [(1, "degraded"), (0, "zero-margin"), (-1, "unreadable")])
+async def test_the_metadata_have_the_margin_of_the_voters(
+    office: Office, spare: int, fate: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without a majority no file can be read, however many of its shards are left, and nobody heals."""
+    monkeypatch.setattr(office.questions, "spare_voters", lambda _: spare)
+    await office.plant.fill(1)
+    office.plant.add_brick(7)
+    office.plant.do(StoreData(None, (FileData(office.plant.make(b"small"), (), ((0, b"abc"),)),)))
+    found = await what_if(office, 7)
+    (row,) = found.exposed
+    assert (row.fate, row.files, row.bytes) == ((fate, 2, LENGTH + 3) if spare < 0 else (fate, 1, 3))
+    assert ("too few voters" in found.warning, found.seconds is None) == (spare < 0, spare < 0)
 
 
 def on_disk_of(office: Office, brick: int) -> int:
