@@ -15,6 +15,7 @@ from dwd.model.protection import Protection
 from dwd.model.units import GIB, KIB
 
 RESERVE_BYTES_MAX: Final = 1 * GIB  # of a device: more would be wasted on a big one
+NEARLY_FULL: Final = 0.1  # a volume that has less of its room for files left
 _RESERVE_DIVISOR: Final = 20  # or a twentieth of a small device
 _SHARD_OVERHEAD_BYTES: Final = 8 * KIB  # the header page, and rounding to blocks of the file system
 

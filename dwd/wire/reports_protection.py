@@ -129,7 +129,7 @@ class HealReport(Report, frozen=True, kw_only=True):
     rebuilt_shards: int  # since the daemon's start, as what follows
     rebuilt_bytes: ByteCount
     resynced: int  # shards that were found again on bricks that came back
-    upgraded: int  # segments written anew at the mode that was wanted
+    upgraded: int  # segments written anew at a mode that is safer, or nearer to what is wanted
     mended: int  # damaged shards that a read or the scrub met
     mending: int  # segments with such, waiting
     unreadable: tuple[str, ...]  # some segments that cannot be read

@@ -2,8 +2,8 @@
 
 Rules: damage that a read or the scrub met is mended at once (mending.py). Everything else is found by walking the
 segments: first to count what is wrong, then once for each degree of urgency, so that memory does not grow with what is
-to be done, and a brick that is lost meanwhile changes the order. What has no brick to go to waits for one. A segment
-that cannot be read stops nothing; it is tried again, slowly.
+to be done, and a brick that is lost meanwhile changes the order. What has no brick to go to waits for one, unless a
+narrower mode helps (narrowing.py). A segment that cannot be read stops nothing; it is tried again, slowly.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,7 +19,7 @@ from dwd.model.ids import BrickId, SegmentId
 from dwd.model.segment import Segment
 from dwd.namespace.converting import plan_upgrade
 from dwd.placement.balance import plan_drain
-from dwd.placement.repair import Damaged, Reencoding, Repair, plan_repairs
+from dwd.placement.repair import Damaged, Repair, plan_repairs
 from dwd.services.bricks.census import Census
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.diagnosis import FALLBACK, Diagnosis, Diagnostician, candidates
@@ -30,6 +30,7 @@ from dwd.services.timing.leisure import Leisure
 from dwd.services.upkeep.exposure import BadShards
 from dwd.services.upkeep.healing_tally import HealingStatus, Tally
 from dwd.services.upkeep.mending import Mender
+from dwd.services.upkeep.narrowing import Narrowing
 from dwd.services.upkeep.rehousing import Rehousing
 from dwd.services.upkeep.repacker import Repacker
 
@@ -212,8 +213,10 @@ class Healer:
             due = list(filter(self._is_due, wrong))
             self._tally.absent += sum(len(d.suspects) for d in wrong if not self._is_due(d))
             if due:
-                for batch in self._rehousing.batches(await self._plan([d for d in due if d.urgency != FALLBACK])):
+                repairs, homeless = await self._plan([d for d in due if d.urgency != FALLBACK])
+                for batch in self._rehousing.batches(repairs):
                     await planned.send(batch)
+                await self._narrow(homeless, changed)
                 await self._strengthen([d for d in due if d.urgency == FALLBACK])
             await leisure.rest()
 
@@ -228,8 +231,9 @@ class Healer:
             left = max(_LATE_S, since + _AIM * deadline_s - trio.current_time())
             self._pacer.least_bytes_per_s = self._tally.bytes_to_move / left
 
-    async def _plan(self, diagnoses: list[Diagnosis]) -> list[Repair]:
-        """Find a place for shards that are bad."""
+    async def _plan(self, diagnoses: list[Diagnosis]) -> tuple[list[Repair], list[Diagnosis]]:
+        """Find a place for shards that are bad; and the segments of which none has got one."""
+        wanting: list[Diagnosis] = []
         damaged: list[Damaged] = []
         copies: list[Repair] = []
 
@@ -238,15 +242,19 @@ class Healer:
             if confirmed.margin < 0:
                 self._note_unreadable(confirmed.segment.id)
             elif confirmed.bad:
+                wanting.append(confirmed)
                 damaged.append(Damaged(confirmed.segment, confirmed.bad))
             elif confirmed.leaving:
+                wanting.append(confirmed)
                 copies.extend(self._copies(confirmed))
 
         await for_each(diagnoses, _AT_ONCE, confirm)
         damaged.sort(key=lambda one: one.segment.id)
         plan = plan_repairs(damaged, candidates(self._bricks, within_reserve=True), len(damaged))
         self._tally.no_brick += plan.waiting
-        return [*copies, *plan.repairs]
+        repairs = [*copies, *plan.repairs]
+        helped = {repair.segment.id for repair in repairs}
+        return repairs, [one for one in wanting if one.segment.id not in helped]
 
     def _copies(self, diagnosis: Diagnosis) -> list[Repair]:
         """Of shards on ejected bricks that cannot be computed, for none is to spare: as a drain would move them."""
@@ -292,11 +300,21 @@ class Healer:
         at_fallback = (Damaged(diagnosis.segment, frozenset()) for diagnosis in diagnoses)
         plan = plan_repairs(at_fallback, candidates(self._bricks, within_reserve=False), len(diagnoses))
         self._tally.too_few_bricks += len(diagnoses) - len(plan.reencodings)
-        await for_each(plan.reencodings, 1, self._reencode)
+        for reencoding in plan.reencodings:
+            await self._reencode(reencoding.segment.id)
 
-    async def _reencode(self, reencoding: Reencoding) -> None:
+    async def _narrow(self, homeless: list[Diagnosis], changed: trio.Event) -> None:
+        """Write anew, at the strongest mode that fits, what would wait for a brick that nobody expects."""
+        narrowing = Narrowing(self._bricks)
+        for diagnosis in homeless:
+            if not changed.is_set() and narrowing.helps(diagnosis, self._metadata.state.volume.stored_bytes):
+                self._pace()
+                await self._reencode(diagnosis.segment.id)
+                if self._metadata.state.find_segment(diagnosis.segment.id) is None:
+                    self._tally.note_narrowed(diagnosis)
+
+    async def _reencode(self, number: SegmentId) -> None:
         """A segment of many pieces goes in several."""
-        number = reencoding.segment.id
         try:
             while (segment := self._metadata.state.find_segment(number)) is not None:
                 plan = plan_upgrade(self._metadata.state, segment)

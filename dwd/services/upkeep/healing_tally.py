@@ -7,6 +7,7 @@ from typing import Literal
 import attrs
 
 from dwd.model.ids import SegmentId
+from dwd.model.segment import Segment
 from dwd.placement.holdings import shard_bytes
 from dwd.placement.repair import Repair
 from dwd.services.segments.diagnosis import FALLBACK, Diagnosis
@@ -32,7 +33,7 @@ class HealingStatus:
     shards_rebuilt: int
     bytes_rebuilt: int
     resynced: int  # shards that were found again on bricks that came back
-    upgraded: int  # segments written anew at the mode that is wanted
+    upgraded: int  # segments written anew at a mode that is safer, or nearer to what is wanted
     mending: MendingStatus
     unreadable: tuple[SegmentId, ...]  # some of them
     problem: str  # what failed last
@@ -91,14 +92,21 @@ class Tally:
 
     def note_done(self, repair: Repair) -> None:
         """A repair is done, or was void."""
-        if repair.margin in self.by_margin:
-            self.degraded = max(0, self.degraded - 1)
-            self.by_margin[repair.margin] = max(0, self.by_margin[repair.margin] - 1)
-        self.bytes_left = max(0, self.bytes_left - repair.bytes)
-        moved = repair.bytes + repair.segment.protection.k * shard_bytes(repair.segment)
-        self.bytes_to_move = max(0, self.bytes_to_move - moved)
-        self.bytes_done += repair.bytes
+        self._count_out(repair.segment, len(repair.mend), repair.margin)
         self.done += 1
+
+    def note_narrowed(self, diagnosis: Diagnosis) -> None:
+        """A segment whose shards had no brick was written anew instead."""
+        self._count_out(diagnosis.segment, len(diagnosis.bad), diagnosis.margin)
+        self.no_brick = max(0, self.no_brick - len(diagnosis.bad or diagnosis.leaving))
+
+    def _count_out(self, segment: Segment, shards: int, margin: int) -> None:
+        if margin in self.by_margin:
+            self.degraded = max(0, self.degraded - 1)
+            self.by_margin[margin] = max(0, self.by_margin[margin] - 1)
+        self.bytes_left = max(0, self.bytes_left - shards * shard_bytes(segment))
+        self.bytes_to_move = max(0, self.bytes_to_move - (shards + segment.protection.k) * shard_bytes(segment))
+        self.bytes_done += shards * shard_bytes(segment)
 
     @property
     def is_unfinished(self) -> bool:

@@ -217,7 +217,7 @@ class Questions:
 def _never(homeless: int) -> str:
     return (
         f"{homeless} shards would have no brick with room to be rebuilt on: protection never comes back by itself, "
-        "until a brick is added or replaced"
+        "until a brick is added or replaced; after `dwd brick remove` of the lost ones, at a narrower mode that fits"
     )
 
 

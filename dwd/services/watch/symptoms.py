@@ -6,6 +6,7 @@ from typing import Final
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.topology import Level
+from dwd.placement.capacity import NEARLY_FULL
 from dwd.placement.mirrors import MirrorCount
 from dwd.services.files.space import Room
 from dwd.services.upkeep.scrub import ScrubStatus
@@ -15,7 +16,6 @@ from dwd.wire.reports import BrickStatus, ConversionProgress, HealingStatus
 from dwd.wire.reports_overview import Forecast
 
 _HEALING: Final = "segments"
-_LEFT_LEAST: Final = 0.1  # of the room for files
 _FULL_S_LEAST: Final = 4 * 86400  # time to buy a disk
 _WATCHED_S_LEAST: Final = 6 * 3600  # what is copied in an hour says nothing of the days to come
 _STATES: Final[dict[str, HealthCode]] = {
@@ -113,7 +113,7 @@ def room_symptoms(room: Room, used: int, forecast: Forecast, metadata_floor: int
     left = room.available / max(1, used + room.available)
     if room.available <= 0:
         yield Symptom(health.VOLUME_FULL, "volume", "no byte of file data fits on the bricks any more")
-    elif left < _LEFT_LEAST:
+    elif left < NEARLY_FULL:
         yield Symptom(health.VOLUME_FILLS, "volume", f"{left:.1%} of the room for files is left")
     elif forecast.full_in is not None and forecast.full_in < _FULL_S_LEAST and forecast.over >= _WATCHED_S_LEAST:
         hours, days = forecast.over / 3600, forecast.full_in / 86400
