@@ -160,6 +160,26 @@ def test_the_wrong_copy_of_the_metadata_costs_nothing_for_good(daemon: Daemon, t
     assert daemon.client().read_all(number) == data
 
 
+def test_a_start_from_a_snapshot_collects_nothing_by_it(daemon: Daemon, tmp_path: Path) -> None:
+    """The old state names a segment that is gone, and not the one that came since: the log says both, and first."""
+    client, data = daemon.client(), random.Random(2).randbytes(MIB)
+    number = client.make(b"f").number
+    client.store(number, 0, bytes(MIB))
+    daemon.stop()
+    shutil.copytree(daemon.data / "store", tmp_path / "snapshot")
+    old = set(daemon.shards())
+    daemon.start()
+    daemon.client().store(number, 0, data)
+    wait_until(lambda: not old.intersection(daemon.shards()))
+    daemon.kill()
+    shutil.rmtree(daemon.data / "store")
+    shutil.copytree(tmp_path / "snapshot", daemon.data / "store")
+    daemon.start()
+    daemon.assert_sound()
+    assert daemon.statistics()["garbage.strays_removed"] == 0
+    assert daemon.client().read_all(number) == data
+
+
 def test_fsck_while_everything_changes_finds_nothing(daemon: Daemon) -> None:
     """No false alarm: segments that come and go under its eyes are no findings."""
     client = daemon.client()
