@@ -10,12 +10,11 @@ import trio
 from dwd.abroad import Abroad, connect_regions
 from dwd.adapters.brick_directory import BrickDirectory, open_brick
 from dwd.adapters.brick_places import BrickPlaces
-from dwd.adapters.budget_file import BudgetFile
 from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.folder_room import room_of
 from dwd.adapters.kept_files import KeptFiles
 from dwd.adapters.metadata_opening import OpenMetadata
-from dwd.adapters.mute_file import MuteFile
+from dwd.adapters.operator_files import budget_file, mute_file
 from dwd.adapters.sqlite_snapshot import open_snapshot
 from dwd.adapters.unix_socket import peer_of
 from dwd.adapters.wall_clock import FileClock, SystemClock
@@ -228,7 +227,7 @@ class _Background:
 
 
 def _background(ground: Ground, serving: _Serving) -> _Background:
-    metadata, segments, budget = serving.metadata, serving.segments, BudgetFile(ground.folder.path)
+    metadata, segments, budget = serving.metadata, serving.segments, budget_file(ground.folder.path)
     pacer = Pacer(budget.read(), lambda: segments.counters.bytes_read + segments.counters.bytes_written, budget.write)
     claims = Claims()
     rehousing = Rehousing(metadata, segments, claims, pacer)
@@ -405,7 +404,7 @@ def _answering(
     )
     history = History()
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)
-    watched = Health(symptoms, MuteFile(folder.path), SystemClock())
+    watched = Health(symptoms, mute_file(folder.path), SystemClock())
     return Answering(
         administration,
         Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot, work.mirroring.verify),

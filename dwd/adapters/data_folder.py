@@ -37,9 +37,9 @@ from dwd.ports import BrickSpace
 
 ADMIN_SOCKET: Final = "dwd.sock"
 MOUNT_SOCKET: Final = "mount.sock"
-MUTES: Final = "mutes"  # see dwd.adapters.mute_file
+MUTES: Final = "mutes"  # see dwd.adapters.operator_files
 DIVERGED: Final = "diverged"  # see dwd.adapters.diverged_file
-BUDGET: Final = "budget"  # see dwd.adapters.budget_file
+BUDGET: Final = "budget"  # see dwd.adapters.operator_files
 HTTP_PORT: Final = "http.port"  # see dwd.adapters.http_listener
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"

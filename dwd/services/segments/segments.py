@@ -10,7 +10,7 @@ import trio
 
 from dwd.codec.memory import Writable
 from dwd.ec.layout import ShardRange
-from dwd.model.errors import BrickFault, NoSpace
+from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, NoSpace
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
@@ -119,23 +119,25 @@ class Segments:
         brick = self.brick_set.find(segment.bricks[index])
         if brick is None:
             return f"its brick {segment.bricks[index]} is not here"
-        try:
-            await self._calls.call(brick, lambda: brick.verify_shard(segment.id, index))
-        except UNREADABLE as fault:
-            await self._reader.report(segment.id, index, brick, fault)
-            return str(fault)
-        return None
+        fault = await self._fault_of(brick, segment.id, index)
+        if fault is None:
+            return None
+        await self._reader.report(segment.id, index, brick, fault)
+        return str(fault)
 
     async def is_sound(self, segment: Segment, index: ShardIndex) -> bool:
         """Whether a shard can be read whole, from the disk. Nobody hears of it: this is for who mends it himself."""
         brick = self.brick_set.find(segment.bricks[index])
-        if brick is None:
-            return False
+        return brick is not None and await self._fault_of(brick, segment.id, index) is None
+
+    async def _fault_of(
+        self, brick: Brick, segment: SegmentId, index: ShardIndex
+    ) -> CorruptShard | BrickFault | FormatTooNew | None:
         try:
-            await self._calls.call(brick, lambda: brick.verify_shard(segment.id, index))
-        except UNREADABLE:
-            return False
-        return True
+            await self._calls.call(brick, lambda: brick.verify_shard(segment, index))
+        except UNREADABLE as fault:
+            return fault
+        return None
 
     async def missing_shards(self, segment: Segment) -> list[tuple[ShardIndex, str]]:
         """The shards that are not there or cannot be opened; of the others only the first block is read."""

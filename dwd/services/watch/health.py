@@ -32,7 +32,7 @@ _PLACES: Final = {code.name: (_ORDER[code.severity], place) for place, code in e
 
 
 class MuteKeeper(Protocol):
-    """What keeps mutes over a restart (dwd.adapters.mute_file). Its calls block."""
+    """What keeps mutes over a restart (dwd.adapters.operator_files). Its calls block."""
 
     def read(self) -> Mutes:
         """All of them."""

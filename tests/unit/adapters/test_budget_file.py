@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dwd.adapters.budget_file import BudgetFile
+from dwd.adapters.operator_files import budget_file
 from dwd.codec.budget import Budget
 from dwd.model.errors import StoreFailed
 
@@ -14,20 +14,20 @@ GOLDEN = Path(__file__).parents[2] / "golden" / "budget_v1.bin"
 
 def test_bytes_have_not_changed(tmp_path: Path) -> None:
     """Another version of the program reads what this one wrote."""
-    BudgetFile(tmp_path).write(KNOWN)
+    budget_file(tmp_path).write(KNOWN)
     assert (tmp_path / "budget").read_bytes() == GOLDEN.read_bytes()
-    assert BudgetFile(tmp_path).read() == KNOWN
+    assert budget_file(tmp_path).read() == KNOWN
 
 
 def test_a_damaged_file_bounds_nothing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """As none does; but it is said."""
-    assert (BudgetFile(tmp_path).read(), caplog.text) == (Budget(), "")
+    assert (budget_file(tmp_path).read(), caplog.text) == (Budget(), "")
     (tmp_path / "budget").write_bytes(GOLDEN.read_bytes()[:-1])
-    assert BudgetFile(tmp_path).read() == Budget()
+    assert budget_file(tmp_path).read() == Budget()
     assert "dwd heal set" in caplog.text
 
 
 def test_what_cannot_be_kept_is_said(tmp_path: Path) -> None:
     """With the file's name."""
     with pytest.raises(StoreFailed, match="absent/budget"):
-        BudgetFile(tmp_path / "absent").write(KNOWN)
+        budget_file(tmp_path / "absent").write(KNOWN)

@@ -4,12 +4,12 @@ Snapshots are of the metadata, and hold no segment. Whoever has one gets bytes b
 """
 
 from pathlib import Path
+from typing import cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from dwd.adapters.brick_directory import BrickDirectory
-from unittest.mock import AsyncMock
-from typing import cast
 from dwd.model.ids import BrickId, SegmentId
 from dwd.namespace.commands import FileData
 from dwd.namespace.converting import plan_upgrade
@@ -18,11 +18,11 @@ from dwd.ports import DurableStore
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.reading import FileReader
 from dwd.services.regions.region_feeding import Feeding
+from dwd.services.segments.segments import new_buffer
 from dwd.services.upkeep.fsck import Findings, Fsck
 from dwd.wire.region_messages import FetchFiles, FetchSegment
-from tests.unit.services.regions.groups import TWO, about
-from dwd.services.segments.segments import new_buffer
 from tests.unit.services.plant import LENGTH, Plant
+from tests.unit.services.regions.groups import TWO, about
 
 
 async def test_what_a_brick_cannot_set_aside_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from dwd.adapters.mute_file import MuteFile
+from dwd.adapters.operator_files import mute_file
 from dwd.gateways.metrics_page import metrics_page
 from dwd.model.errors import Refusal
 from dwd.services.watch.health import Health
@@ -34,7 +34,7 @@ class Ward:
 
     def restart(self) -> Health:
         """The node's daemon ends, and another begins."""
-        self.health = Health(lambda: self.symptoms, MuteFile(self.folder), self)
+        self.health = Health(lambda: self.symptoms, mute_file(self.folder), self)
         return self.health
 
     def counting(self) -> list[str]:
