@@ -22,7 +22,7 @@ from dwd.model.protection import Protection, parse_protection
 from dwd.model.region import LagTarget
 from dwd.model.shown import shown_name
 from dwd.model.snapshot_policy import SnapshotPolicy
-from dwd.model.tiers import Availability, Policy, Tier, choose_policy, parse_availability, parse_tier
+from dwd.model.tiers import Availability, Choices, Policy, Tier, choose_policy, parse_availability, parse_tier
 from dwd.model.topology import Level
 from dwd.model.units import MIB
 from dwd.wire.messages import TracingWanted
@@ -147,6 +147,17 @@ class ServeOptions:
             metadata_mirrors=self.metadata_mirrors or None,
         )
 
+    @property
+    def cluster_level(self) -> Level:
+        """What a cluster keeps shards apart by: by nothing less than the node, unless that is said in so many words."""
+        level = self.policy.level
+        return Level.NODE if level is Level.BRICK and self.failure_domain is None else level
+
+    @property
+    def choices(self) -> Choices:
+        """What a node that joins takes over."""
+        return Choices(self.tier, self.availability, self.failure_domain)
+
     def unmet(self, made: Protection) -> str:
         """What to say if a protection or a tier is named that is not what the volume was made with; else nothing."""
         wanted = self.policy.protection
@@ -225,14 +236,19 @@ def read_config(data: Path) -> ConfigFile:
 
 
 def keep_choices(options: ServeOptions) -> None:
-    """Put the tier and the availability of a new volume into its settings file: every later start is to heed them.
+    """Put what was chosen for a new volume, or node, into its settings file: every later start is to heed it.
 
     Raises:
         BadConfig: the file cannot be read or written.
     """
     path, file = options.data / CONFIG_NAME, read_config(options.data)
     instead = None if options.tier is None or options.protection is None else options.policy.protection.name
-    chosen = {"tier": options.tier, "availability": options.availability, "protection": instead}
+    chosen = {
+        "tier": options.tier,
+        "availability": options.availability,
+        "failure_domain": options.failure_domain,
+        "protection": instead,
+    }
     lines = "".join(f'{key} = "{value}"\n' for key, value in chosen.items() if value and getattr(file, key) is None)
     if not lines:
         return

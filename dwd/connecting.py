@@ -25,7 +25,6 @@ from dwd.gateways.mount_services import MountServices
 from dwd.model.cluster import Area
 from dwd.model.ids import BrickId
 from dwd.model.region import LagTarget
-from dwd.model.topology import Level
 from dwd.namespace.state import State
 from dwd.ours import Ours
 from dwd.peering import Peering
@@ -306,7 +305,7 @@ def _cluster(
     abroad: Abroad,
 ) -> ClusterServices:
     consensus, peering, metadata = ground.consensus, ground.peering, serving.metadata
-    cluster = Cluster(ground.identity, metadata, SystemClock(), peering)
+    cluster = Cluster(ground.identity, metadata, SystemClock(), peering, ground.options.choices)
     nodes = NodeOperations(
         consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake
     )
@@ -329,8 +328,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, led: ClusterS
     beginning = Beginning(metadata, ground.places, bricks, ground.here, serving.mounts, serving.space, announce)
 
     async def begun() -> None:
-        if ground.options.failure_domain is None:
-            bricks.spread_over(Level.NODE)
+        bricks.spread_over(ground.options.cluster_level)
         stand()
         await beginning.enter_cluster()
         await beginning.settle_domains()

@@ -98,6 +98,7 @@ def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport
     written = () if request.witness else _written(bricks)
     with _owned(data) as folder:
         accepted = _ask(cluster, token, settings)
+        keep_choices(_chosen(data, accepted))
         identity = _joined(accepted, written)
         folder.put_identity(identity)
         cluster.adopt(accepted, settings)
@@ -141,6 +142,13 @@ def _check_held(data: Path, held: VolumeIdentity | None, token: JoinToken, *, jo
 def _ask(cluster: ClusterFolder, token: JoinToken, settings: NodeSettings) -> JoinAccepted:
     place = (settings.name, settings.address, settings.region, settings.zone, settings.rack)
     return ask_to_join(token, JoinRequest(token.secret, cluster.joining_request(), *place, settings.witness))
+
+
+def _chosen(data: Path, accepted: JoinAccepted) -> ServeOptions:
+    """Each node places what it writes, so all must know what is to be survived."""
+    said = accepted.choices
+    options = ServeOptions(data, tier=said.tier, availability=said.availability, failure_domain=said.failure_domain)
+    return attrs.evolve(options, protection=accepted.protection.name) if options.unmet(accepted.protection) else options
 
 
 def _joined(accepted: JoinAccepted, written: Sequence[str]) -> VolumeIdentity:

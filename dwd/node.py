@@ -29,7 +29,6 @@ from dwd.connecting import Ground, Node, connect
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import CorruptStore
 from dwd.model.ids import BrickId
-from dwd.model.topology import Level
 from dwd.namespace.state import State
 from dwd.peering import Peering
 from dwd.raft.node import Group, RaftNode
@@ -126,7 +125,7 @@ async def _build(
     consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
     consensus.hashes.mark = partial(mark_diverged, folder.path)
     consensus.start()
-    level = Level.NODE if options.failure_domain is None and peering.is_member else policy.level
+    level = options.cluster_level if peering.is_member else policy.level
     places = BrickPlaces(folder, identity, opened.mirrors.identity_changed, witness=group.witness)
     bricks = Bricks(level, identity.node)
     ground = Ground(

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Final, TypeVar
 
 import attrs
+import msgspec
 
 from dwd.model.errors import BadConfig
 from dwd.model.limits import SHARDS_MAX
@@ -35,6 +36,17 @@ class Availability(StrEnum):
     REDUNDANT = "redundant"  # a node
     GEO_REDUNDANT = "geo-redundant"  # a rack, and another region has a copy
     GLOBAL = "global"  # a region
+
+
+class Choices(msgspec.Struct, frozen=True, array_like=True):
+    """What was said of a volume that all its nodes must heed alike; None: nothing."""
+
+    tier: Tier | None = None
+    availability: Availability | None = None
+    failure_domain: Level | None = None
+
+
+NOTHING_CHOSEN: Final = Choices()
 
 
 @attrs.frozen

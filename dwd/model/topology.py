@@ -5,13 +5,14 @@ Domain is valid; its text is what records keep.
 """
 
 import re
+from collections.abc import Iterable
 from enum import IntEnum, StrEnum
 from typing import Final
 
 import attrs
 
 from dwd.model.errors import BadConfig
-from dwd.model.ids import BrickId, NodeId
+from dwd.model.ids import NO_BRICK, BrickId, NodeId
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", re.ASCII)
 HERE: Final = "default"  # region, zone and rack when nobody named them
@@ -87,6 +88,18 @@ class Domain:
                 break
             shared += 1
         return len(self.way) - shared
+
+
+def level_to_spread_over(wanted: Level, domains: Iterable[str]) -> Level:
+    """The wanted one; but the node, while bricks in these domains all stand in one rack, zone or region.
+
+    Nothing survives the loss of the only one, and to keep shards apart by it would let one node have them all.
+    """
+    if wanted in {Level.NODE, Level.BRICK}:
+        return wanted
+    names = (parse_domain(text).at(wanted, NO_BRICK) for text in domains)
+    first = next(names, None)
+    return wanted if any(name != first for name in names) else Level.NODE
 
 
 def default_domain(node: NodeId) -> Domain:

@@ -24,6 +24,7 @@ from dwd.model.ids import (
     VolumeId,
 )
 from dwd.model.protection import Protection
+from dwd.model.tiers import NOTHING_CHOSEN, Choices
 from dwd.model.trace import CONTEXT_BYTES
 from dwd.namespace.commands import Operation
 from dwd.raft.types import Message
@@ -266,6 +267,7 @@ class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=42):
     authority: bytes  # PEM
     authority_key: bytes  # PEM; empty for a witness
     addresses: tuple[tuple[NodeId, str], ...]  # of the members
+    choices: Choices = NOTHING_CHOSEN  # since version 7
 
 
 class AuthorityStanding(msgspec.Struct, frozen=True, array_like=True, tag=43):

@@ -18,7 +18,8 @@ from dwd.config import ServeOptions, with_config
 from dwd.model.errors import BadConfig, BadToken, DataBusy, NothingToDo, Unreachable, VolumeMismatch
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.protection import Protection
-from dwd.model.tiers import Tier
+from dwd.model.tiers import Availability, Choices, Tier
+from dwd.model.topology import Level
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
 from dwd.wire.verbs_cluster import InitRequest, JoinCommand
 
@@ -38,6 +39,7 @@ class FakeCluster:
         self.token = encode_token(JoinToken(VOLUME, self.issuer.fingerprint, b"s" * 32, ("h:1",)))
         self.requests: list[JoinRequest] = []
         self.failures: list[Exception] = []
+        self.choices = Choices()
 
     def ask(self, token: JoinToken, request: JoinRequest) -> JoinAccepted:
         """In the place of ask_to_join."""
@@ -54,6 +56,7 @@ class FakeCluster:
             self.issuer.ca,
             b"" if request.witness else self.issuer.ca_key,
             ((NodeId(1), "h:1"), (THREE, request.address)),
+            self.choices,
         )
 
     def command(self, **fields: object) -> JoinCommand:
@@ -157,6 +160,26 @@ def test_listening_everywhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     said = msgspec.structs.replace(anywhere, address="name.example:9")
     assert founding.init(ServeOptions(tmp_path / "two"), said).address == "name.example:9"
     assert ClusterFolder(tmp_path / "two").settings().listen == "0.0.0.0:7420"
+
+
+@pytest.mark.parametrize(
+    ("choices", "level"),
+    [
+        (Choices(), Level.NODE),
+        (Choices(availability=Availability.SINGLE), Level.NODE),
+        (Choices(availability=Availability.GEO_REDUNDANT), Level.RACK),
+        (Choices(Tier.HYPERSCALE), Level.RACK),
+        (Choices(Tier.SMB, Availability.GLOBAL, Level.BRICK), Level.BRICK),
+    ],
+)
+def test_who_joins_spreads_shards_as_the_cluster_does(
+    tmp_path: Path, cluster: FakeCluster, choices: Choices, level: Level
+) -> None:
+    """At every start; a tier that the volume's protection goes before is no finding there either."""
+    cluster.choices = choices
+    founding.join(tmp_path / "data", [], cluster.command())
+    options = with_config(ServeOptions(tmp_path / "data"))
+    assert (options.choices, options.cluster_level, options.unmet(Protection(4, 2))) == (choices, level, "")
 
 
 def test_join(tmp_path: Path, cluster: FakeCluster) -> None:

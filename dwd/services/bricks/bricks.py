@@ -16,7 +16,7 @@ from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
-from dwd.model.topology import Domain, Level, Standing, parse_domain
+from dwd.model.topology import Domain, Level, Standing, level_to_spread_over, parse_domain
 from dwd.namespace.records import BrickRecord
 from dwd.placement.capacity import reserve_bytes
 from dwd.placement.health import BrickHealth, Health, Verdict, against, peer_medians
@@ -64,7 +64,7 @@ class Bricks:
 
     def __init__(self, level: Level = Level.BRICK, here: NodeId = FIRST_NODE) -> None:
         """`level`: of the failure domains that the shards of a segment are spread over; `here`: this node."""
-        self.level = level
+        self.level = self._wanted_level = level  # `level` is what they are kept apart by now
         self._here = here
         self._places: dict[BrickId, _Place] = {}
         self._online: dict[BrickId, Brick] = {}
@@ -77,8 +77,8 @@ class Bricks:
         self.changed = trio.Event()  # replaced whenever the set, a record or a condition changes
 
     def spread_over(self, level: Level) -> None:
-        """From now on shards of a segment are kept apart at this level."""
-        self.level = level
+        """From now on shards of a segment are kept apart at this level; by node, while there is one domain of it."""
+        self._wanted_level = level
         self._announce()
 
     def attach(self, brick: Brick, record: BrickRecord, reopen: Callable[[], Brick]) -> None:
@@ -415,6 +415,8 @@ class Bricks:
             self._online.pop(number, None)
 
     def _announce(self) -> None:
+        serving = (place.record.domain for place in self._places.values() if place.record.standing.takes_new)
+        self.level = level_to_spread_over(self._wanted_level, serving)
         self.changed.set()
         self.changed = trio.Event()
 

@@ -28,6 +28,7 @@ from dwd.model.errors import (
     Refusal,
 )
 from dwd.model.ids import LogIndex, NodeId
+from dwd.model.tiers import NOTHING_CHOSEN, Choices
 from dwd.model.units import NS_PER_S
 from dwd.namespace.authority import is_rotating
 from dwd.namespace.commands import PutNode, PutToken, UseToken
@@ -59,6 +60,7 @@ class Cluster:
     metadata: Metadata
     clock: WallClock
     listening: Listening
+    choices: Choices = NOTHING_CHOSEN
     lives: TokenLives = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -180,6 +182,7 @@ class Cluster:
             authority=issuer.ca,
             authority_key=b"" if request.witness else issuer.ca_key,
             addresses=tuple(sorted(self.addresses().items())),
+            choices=self.choices,
         )
 
     async def _check_use_for_witness(self, name: str) -> None:

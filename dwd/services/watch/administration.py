@@ -159,8 +159,7 @@ class Administration:
             yield Symptom(health.SETTING_UNMET, "settings", facts.unmet)
         if facts.level is Level.BRICK or (facts.level is Level.REGION and has_copy_abroad(self.metadata.state)):
             return
-        spread = self.register.bricks.level
-        yield from domain_symptoms(facts.identity.protection, facts.level, self.register.domains(facts.level), spread)
+        yield from domain_symptoms(facts.identity.protection, facts.level, self.register.domains(facts.level))
 
     def connected(self) -> tuple[MountStatus, ...]:
         """The mounts that are here."""

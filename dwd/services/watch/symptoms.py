@@ -61,20 +61,17 @@ def mode_symptoms(wanted: str, now: str, full: Sequence[BrickId]) -> Iterator[Sy
         yield Symptom(health.PROTECTION_FALLBACK, "volume", text)
 
 
-def domain_symptoms(protection: Protection, level: Level, domains: int, spread: Level) -> Iterator[Symptom]:
-    """The loss of one domain of a level is to be survived, and would not be. `spread`: what shards are kept apart by.
+def domain_symptoms(protection: Protection, level: Level, domains: int) -> Iterator[Symptom]:
+    """The loss of one domain of a level is to be survived, and would not be.
 
-    Where there are several, and shards are spread over them, a weaker mode makes up for too few: that is a fallback.
+    Where there are several, shards are spread over them, and a weaker mode makes up for too few: that is a fallback.
     """
-    if not protection.m or (domains > 1 and spread is level):
-        return
-    text = f"the loss of a {level} is to be survived, and would not be: "
-    if domains < protection.least_domains:
-        there = "there is 1" if domains == 1 else f"there are {domains}"
-        text += f"{protection.name} needs {protection.least_domains} {level}s, and {there}; add some, or ask for less"
-    else:
-        text += f'shards are kept apart by {spread}; set failure_domain = "{level}" in dwd.toml of every node'
-    yield Symptom(health.FEW_DOMAINS, "volume", text)
+    if protection.m and domains == 1:
+        text = (
+            f"the loss of a {level} is to be survived, and would not be: "
+            f"{protection.name} needs {protection.least_domains} {level}s, and there is 1; add some, or ask for less"
+        )
+        yield Symptom(health.FEW_DOMAINS, "volume", text)
 
 
 def healing_symptoms(healing: HealingStatus) -> Iterator[Symptom]:

@@ -23,6 +23,8 @@ from dwd.model.ids import (
     VolumeId,
 )
 from dwd.model.protection import Protection
+from dwd.model.tiers import Availability, Choices, Tier
+from dwd.model.topology import Level
 from dwd.namespace.commands import Unlink
 from dwd.raft.types import Append, Entry, EntryKind, Grant, Heartbeat, HeartbeatReply, Message
 from dwd.wire import brick_messages as brick
@@ -75,7 +77,15 @@ REPLIES: list[wire.PeerReply] = [
     wire.Renewed(b"certificate"),
     wire.AuthorityAnswer(b"certificate"),
     wire.JoinAccepted(
-        NodeId(3), VOLUME, 7, Protection(4, 2), b"certificate", b"ca", b"key", ((NodeId(1), "10.0.0.1:7420"),)
+        NodeId(3),
+        VOLUME,
+        7,
+        Protection(4, 2),
+        b"certificate",
+        b"ca",
+        b"key",
+        ((NodeId(1), "10.0.0.1:7420"),),
+        Choices(Tier.SMB, Availability.GEO_REDUNDANT, Level.ZONE),
     ),
     wire.AuthorityStanding((b"a" * 32, b"b" * 32), b"b" * 32, (b"a" * 32,), current=True),
     *REGION_REPLIES,
@@ -152,8 +162,11 @@ def test_bytes_have_not_changed() -> None:
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
     assert said == (GOLDEN / "peer_messages_v7.txt").read_text().splitlines()
-    (unstamped,) = (line for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines() if "Forward" in line)
-    assert wire.decode_peer_request(bytes.fromhex(unstamped.removeprefix("Forward "))) == REQUESTS[0]
+    older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
+    assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
+    accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
+    unchosen = msgspec.structs.replace(accepted, choices=Choices())
+    assert wire.decode_peer_reply(bytes.fromhex(older["JoinAccepted"])) == unchosen
     before = (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
     (grown,) = set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) - set(before)
     assert wire.decode_peer_reply(bytes.fromhex(grown.removeprefix("SyncAnswer "))) in REPLIES

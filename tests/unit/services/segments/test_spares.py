@@ -1,4 +1,4 @@
-"""Where a shard goes that its brick did not take."""
+"""Shards are kept apart: also one that its brick did not take, and where racks are too few."""
 
 from pathlib import Path
 
@@ -21,3 +21,18 @@ async def test_not_to_the_node_that_has_the_other_copy(tmp_path: Path) -> None:
     for number in range(1, 21):
         segment = await segments.write(SegmentId(number), new_buffer(100), 100)
         assert {(brick + 1) // 2 for brick in segment.bricks} == {1, 2}
+
+
+async def test_in_one_rack_shards_are_kept_apart_by_node(tmp_path: Path) -> None:
+    """Racks are asked for, and count as soon as there are two."""
+    bricks, made = make(tmp_path, 6)
+    bricks.spread_over(Level.RACK)
+    segments = Segments(VOLUME, bricks, Protection(1, 1))
+    for round_, racks in enumerate(((1, 1, 1), (1, 1, 2))):
+        for number, brick in made.items():
+            node = (number - 1) // 2
+            bricks.update(record(number, brick.uuid, domain=f"eu/r{racks[node]}/n{node}"))
+        for number in range(1, 21):
+            segment = await segments.write(SegmentId(round_ * 100 + number), new_buffer(100), 100)
+            nodes = {(brick - 1) // 2 for brick in segment.bricks}
+            assert (len(nodes), {racks[node] for node in nodes}) == (2, set(racks))
