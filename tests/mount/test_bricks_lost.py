@@ -13,6 +13,7 @@ from tests.mount.volume import Volume, durably, dwd, wait_until
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
 
 _PAIRS = list(itertools.combinations(range(1, BRICKS + 1), 2))
+_PAIRS_WITH_A_KILL = int(os.environ.get("DWFS_TEST_PAIRS", "3"))  # 15: all
 
 
 def _replace(volume: Volume, number: int, generation: int) -> None:
@@ -50,8 +51,8 @@ def test_every_pair_of_bricks_deleted_under_load(volume: Volume) -> None:
     assert wrong(files) == []
 
 
-def test_two_mirrors_deleted_under_load_and_the_daemon_killed(volumes: Callable[[], Volume]) -> None:
-    """Three times, each time another two of the three bricks that have the log."""
+def test_pairs_with_mirrors_deleted_under_load_and_the_daemon_killed(volumes: Callable[[], Volume]) -> None:
+    """Three bricks have the log. Each time the pair goes that has most of them, of those that have not gone yet."""
     volume = volumes()
     volume.mount("--metadata-mirrors", "3")
     volume.announce("brick|mirror|metadata")
@@ -59,23 +60,30 @@ def test_two_mirrors_deleted_under_load_and_the_daemon_killed(volumes: Callable[
     (volume.path / "busy").mkdir()
     load = Load(volume.path / "busy")
     load.start()
+    left = list(_PAIRS)
     try:
-        for kept in range(3):
+        for generation in range(_PAIRS_WITH_A_KILL):
             wait_until(lambda: len(_mirrors(volume)) == 3, "there are three mirrors", 60)
-            pair = [number for place, number in enumerate(_mirrors(volume)) if place != kept]
+            pair = _with_most_of(_mirrors(volume), left)
+            left.remove(pair)
             for number in pair:
                 lose(brick(volume, number))
             wait_until(load.goes_on(load.operations), "the load goes on", 60)
             volume.wait_for_another_daemon(volume.kill_daemon())
             wait_until(load.goes_on(load.operations), "the load goes on", 60)
+            assert (load.problems, wrong(files)) == ([], []), pair
             for number in pair:
-                _replace(volume, number, kept)
+                _replace(volume, number, generation)
             wait_until_protected(volume)
     finally:
         load.stop()
     assert not load.problems
     volume.remount()
     assert wrong(files) == []
+
+
+def _with_most_of(mirrors: list[int], pairs: list[tuple[int, int]]) -> tuple[int, int]:
+    return max(pairs, key=lambda pair: len(set(pair).intersection(mirrors)))
 
 
 def _mirrors(volume: Volume) -> list[int]:
