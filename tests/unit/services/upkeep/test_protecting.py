@@ -131,6 +131,20 @@ async def test_a_policy_that_was_taken_back_is_not_set_again(office: Office) -> 
         await protect(office, "/top", revert=True)
 
 
+async def test_the_policy_of_a_file_is_reverted_when_it_is_converted_too(office: Office) -> None:
+    """To the one before, and to none."""
+    for mode in ("Replica3", "Replica2"):
+        await protect(office, "/top/file", mode)
+        await converted(office)
+    assert (await protect(office, "/top/file", revert=True)).policy == "Replica3"
+    for mode in ("default", "Replica2"):
+        await protect(office, "/top/file", mode)
+        await converted(office)
+    assert (await protect(office, "/top/file", revert=True)).policy is None
+    await converted(office)
+    assert protections(office) == {"4+2"}
+
+
 async def test_default_takes_a_policy_away(office: Office) -> None:
     """From a directory and from a file: what is above counts again."""
     await protect(office, "/top", "Replica3")
