@@ -80,8 +80,8 @@ from dwd.services.watch.noticing import every_symptom
 from dwd.services.watch.overview import Overview
 from dwd.services.watch.symptoms import lost_mirror_symptoms
 from dwd.services.watch.tracing import Tracing
-from dwd.serving import Answering
-from dwd.serving_cluster import ClusterServices, served_for_peers
+from dwd.serving import Answering, served_to_nodes
+from dwd.serving_cluster import ClusterServices
 
 _CATCH_UP_S = 0.05  # before a follower reads again what its state may be too old for
 
@@ -265,8 +265,8 @@ def connect(ground: Ground, state: State) -> Node:
         *(snapshots, KeptFiles(ground.folder.path), partial(open_snapshot, ground.folder.store), ground.lag_target),
     )
     led = _cluster(ground, serving, work, snapshots, membership, abroad)
-    beginning = _join_up(ground, serving, work, led, abroad)
     answering = _answering(ground, serving, work, snapshots, led)
+    beginning = _join_up(ground, serving, work, answering, abroad)
     serving.mounts.problems = answering.administration.problems
     return Node(
         identity=ground.identity,
@@ -313,9 +313,10 @@ def _cluster(
     return ClusterServices(consensus, cluster, nodes, ReadLeveling(metadata), rotating, peering, abroad.at_verbs)
 
 
-def _join_up(ground: Ground, serving: _Serving, work: _Background, led: ClusterServices, abroad: Abroad) -> Beginning:
+def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: Answering, abroad: Abroad) -> Beginning:
     """Let those hear of each other who are to."""
     consensus, peering, bricks, metadata = ground.consensus, ground.peering, ground.bricks, serving.metadata
+    led = answering.cluster
 
     async def announce() -> None:
         if peering.settings is not None:
@@ -344,7 +345,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, led: ClusterS
             join=led.cluster.join,
             join_region=abroad.regions.admit,
             region_services=abroad.services,
-            admin=served_for_peers(led),
+            admin=served_to_nodes(answering),
             begun=begun,
             tracing=ground.tracing,
         )

@@ -1,7 +1,7 @@
 """Which handler answers which verb. A handler unpacks a request, asks a service, and waits if it was asked to."""
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from time import monotonic
 
@@ -29,7 +29,8 @@ from dwd.services.watch.health import Health
 from dwd.services.watch.logins import WORD_S, Logins
 from dwd.services.watch.measuring import Measuring
 from dwd.services.watch.overview import Overview
-from dwd.serving_cluster import ClusterServices, served_cluster
+from dwd.serving_cluster import ClusterServices, served_cluster, served_for_peers
+from dwd.serving_upkeep import led_upkeep, with_the_leader
 from dwd.wire import verbs, verbs_bricks, verbs_health, verbs_metrics, verbs_overview, verbs_protection
 from dwd.wire.admin import ADMIN_PROTOCOL
 from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Reading
@@ -66,14 +67,21 @@ def served(services: Answering, stop: Callable[[], None]) -> list[Served]:
     """Every verb that a daemon answers; `stop` has it end."""
     return [
         *_served_node(services, stop),
-        *_served_bricks(services.bricks),
-        *_served_replacing(services.replacing),
-        *_served_protection(services),
+        *with_the_leader(services.cluster, _served_upkeep(services)),
         *_served_health(services.health),
         *_served_overview(services),
         _served_metrics(services.measuring),
         *served_cluster(services.cluster),
     ]
+
+
+def served_to_nodes(services: Answering) -> Callable[[str, bytes], Awaitable[bytes]]:
+    """What this node answers to the others while it leads."""
+    return served_for_peers(services.cluster, led_upkeep(_served_upkeep(services)))
+
+
+def _served_upkeep(services: Answering) -> list[Served]:
+    return [*_served_bricks(services.bricks), *_served_replacing(services.replacing), *_served_protection(services)]
 
 
 def _served_node(services: Answering, stop: Callable[[], None]) -> list[Served]:

@@ -4,7 +4,7 @@ Rules: what a caller may do was decided where it called; the leader answers a no
 more says so, and passes nothing on.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final, Protocol
 
@@ -73,7 +73,7 @@ def served_cluster(services: ClusterServices) -> list[Served]:
     async def region_token(request: verbs_regions.RegionTokenRequest, _: ShowProgress) -> TokenReport:
         return await services.regions.regions.create_token(request.listen, request.expires)
 
-    led = {name: _passed_on(services, one) for name, one in _leaders(services).items()}
+    led = {name: passed_on(services, one) for name, one in _leaders(services).items()}
     led[CA_ROTATE.name] = _until_settled(led[CA_ROTATE.name], led[CA_STATUS.name])
     return [
         serve_verb(verbs_cluster.TOKEN_CREATE, token_create),
@@ -83,9 +83,9 @@ def served_cluster(services: ClusterServices) -> list[Served]:
     ]
 
 
-def served_for_peers(services: ClusterServices) -> Callable[[str, bytes], Awaitable[bytes]]:
+def served_for_peers(services: ClusterServices, more: Iterable[Led] = ()) -> Callable[[str, bytes], Awaitable[bytes]]:
     """What another node may have this one answer, as the leader; the answer is the report. Raises NotLeader."""
-    led = _leaders(services)
+    led = {**_leaders(services), **{one.verb.name: one for one in more}}
 
     async def answer(verb: str, arguments: bytes) -> bytes:
         if verb not in led or not services.group.leads:
@@ -164,7 +164,7 @@ def _is_settled(report: Report, show: Callable[[Progress], None]) -> bool:
     return not (report.under_way or waits)
 
 
-def _passed_on(services: ClusterServices, led: Led) -> Served:
+def passed_on(services: ClusterServices, led: Led) -> Served:
     """Nobody leads while the lead is on its way to another node: it is waited for."""
 
     async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
@@ -172,7 +172,7 @@ def _passed_on(services: ClusterServices, led: Led) -> Served:
         while True:
             changed = services.group.changed
             try:
-                return await _answered(services, led, arguments)
+                return await answered_by_leader(services, led, arguments)
             except NotLeader:
                 if trio.current_time() >= deadline:
                     break
@@ -188,7 +188,7 @@ def _passed_on(services: ClusterServices, led: Led) -> Served:
     return Served(led.verb, perform)
 
 
-async def _answered(services: ClusterServices, led: Led, arguments: msgspec.Raw) -> Report:
+async def answered_by_leader(services: ClusterServices, led: Led, arguments: msgspec.Raw) -> Report:
     """Here, or by who leads. Raises NotLeader: nobody does, or it changed meanwhile."""
     if services.group.leads:
         return await led.perform(arguments)

@@ -52,3 +52,47 @@ def test_what_if_nodes_are_lost(cluster: Cluster) -> None:
             (row,) = machine.ask("what-if lose", *lost)["exposed"]
             assert (row["fate"], row["files"], row["bytes"]) == (fate, files["files"], files["size"])
             assert "/small" in row["some"]
+
+
+def test_what_a_follower_moves_under_a_policy_is_converted(cluster: Cluster) -> None:
+    """A file, and a folder with one: the leader learns of them from the log, and puts a copy on each node."""
+    leader = cluster.leader()
+    follower = next(machine for machine in cluster.machines if machine is not leader)
+    root = follower.path if follower.mount_pid else follower.mount()
+    for name in ("safe", "folder"):
+        (root / name).mkdir()
+    for name in ("moved", "folder/below"):
+        durably(root / name, _CONTENT)
+    follower.ask("protect", "/safe", "Replica3")
+    wait_until(lambda: follower.ask("protect", "/safe")["conversion"] is None, "the empty folder is converted", 20)
+    for name in ("moved", "folder"):
+        (root / name).rename(root / "safe" / name)
+
+    def nodes_with_copies() -> set[tuple[int, ...]]:
+        segments = follower.ask("where", "/safe")["segments"]
+        return {tuple(sorted(brick // 1000 for brick in one["bricks"])) for one in segments}
+
+    wait_until(lambda: nodes_with_copies() == {(0, 2, 3)}, "each node has a copy of all", 30)
+    assert (root / "safe/moved").read_bytes() == (root / "safe/folder/below").read_bytes() == _CONTENT
+
+
+def test_a_follower_answers_for_scrub_healing_and_drains(cluster: Cluster) -> None:
+    """The leader does the work, and begins at once. A scrub that was begun at a follower never ended."""
+    leader = cluster.leader()
+    assert leader is not None
+    follower = next(machine for machine in cluster.machines if machine is not leader)
+    durably(cluster.machines[0].path / "scrubbed", _CONTENT)
+    (place,) = follower.ask("where", "/scrubbed")["segments"]
+    (shard,) = follower.bricks[0].glob(f"shards/*/{place['segment']}.*")
+    shard.write_bytes(shard.read_bytes()[:-1])
+    scrub = follower.ask("scrub start", "--wait", check=False)
+    assert (scrub["running"], scrub["damaged"]) == (False, 1)
+    assert follower.ask("scrub status", check=False)["started"] == scrub["started"]
+    wait_until(lambda: follower.ask("heal status")["mended"] == 1, "the shard is mended")
+    added = follower.ask("brick add", str(cluster.root / "seventh"))["id"]
+    drained = next(one["id"] for one in follower.ask("brick ls")["bricks"] if one["path"] == str(follower.bricks[0]))
+    wait_until(
+        lambda: {one["id"]: one["state"] for one in leader.ask("brick ls")["bricks"]}.get(added) == "online", "it works"
+    )
+    follower.ask("brick drain", str(drained), "--wait")
+    assert drained not in {one["id"] for one in follower.ask("where", "/")["bricks"]}

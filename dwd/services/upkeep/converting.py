@@ -35,12 +35,14 @@ from dwd.namespace.store import Store
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record
 from dwd.services.segments.segments import Segments
+from dwd.services.timing.beats import until_next_beat
 from dwd.services.upkeep.arriving import ARRIVALS_AT_ONCE, Arriving, unreadable
 from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.repacker import Repacker
 
 _WALK_INODES: Final = 256  # of one step
-_LOOK_S: Final = 60.0  # for conversions, when nobody said that there is one
+_LOOK_S: Final = 1.0  # for what an operator said to another node
+_PERIOD_S: Final = 60.0  # between two turns when nothing has changed
 _RETRY_S: Final = 10.0  # after a full volume or bricks that failed
 _RETRY_S_MAX: Final = 600.0
 _REST_FACTOR: Final = 10  # times as long as it took to find that bytes cannot be read: that walks the whole tree
@@ -207,8 +209,16 @@ class Converter:
                 rests = record in self._stuck and trio.current_time() < self._stuck[record].retry_at
                 if record.state is ConversionState.RUNNING and not rests:
                     await self.convert(record)
-            with trio.move_on_after(_RETRY_S if self._stuck else _LOOK_S):
+            with trio.move_on_after(_RETRY_S if self._stuck else _PERIOD_S):
+                await self._news(records)
+
+    async def _news(self, known: list[ConversionRecord]) -> None:
+        """Wait until table J has changed, through this node or another."""
+        while True:
+            with until_next_beat(_LOOK_S):
                 await self._wake.wait()
+            if self._wake.is_set() or list(self._metadata.state.conversions()) != known:
+                return
 
     async def convert(self, record: ConversionRecord) -> None:
         """Until it is done, paused, or another one; or until all that is left cannot be read."""

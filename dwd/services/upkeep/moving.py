@@ -47,7 +47,7 @@ class MovingStatus:
 
 
 class Mover:
-    """One task: drains first, then a balance if somebody asked for one. Another waits for bricks that come back."""
+    """One task: drains first, then a balance if somebody asked for one. Others watch the bricks and their records."""
 
     def __init__(
         self, metadata: Metadata, segments: Segments, rehousing: Rehousing, *, grace_s: float = GRACE_S
@@ -84,6 +84,7 @@ class Mover:
         """Move for ever."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._fill_returned)
+            nursery.start_soon(self._follow_records)
             while True:
                 self._woken = trio.Event()
                 self._failed = False
@@ -108,6 +109,17 @@ class Mover:
                 is_back = self._bricks.absence(number) >= self._grace_s
                 returned = returned or (before != appearances and (before == 0 or is_back))
                 known[number] = appearances
+
+    async def _follow_records(self) -> None:
+        """An operator may have spoken to another node: then only a brick's record tells of a drain, or of a weight."""
+        while True:
+            before = self._bricks.records()
+            await self._bricks.changed.wait()
+            both = [(before[number], now) for number, now in self._bricks.records().items() if number in before]
+            if any(was.weight != now.weight for was, now in both):
+                self.balance()
+            if any(was.standing is not now.standing for was, now in both):
+                self.wake()
 
     def _chunks(self) -> Iterator[list[Segment]]:
         found = self._metadata.state.segments(b"S")

@@ -8,7 +8,7 @@ import trio
 from dwd.model.errors import NamespaceRefusal, NoSpace
 from dwd.model.ids import InodeNumber
 from dwd.model.protection import Protection
-from dwd.namespace.commands import Command, Relocate, SetAttributes, SetProtection
+from dwd.namespace.commands import Command, PutConversion, Relocate, SetAttributes, SetPolicy, SetProtection
 from dwd.namespace.policies import has_own
 from dwd.namespace.records import ConversionState
 from dwd.services.upkeep.converting import ConversionStatus
@@ -241,3 +241,19 @@ async def test_what_was_written_over_is_no_problem(tmp_path: Path) -> None:
     await plant.converter.start(top, TWO)
     await _convert(plant)
     assert (cut, plant.converter.status()) == ([], ())
+
+
+async def test_what_was_said_to_another_node_is_begun_at_once(
+    tmp_path: Path, mock_clock: trio.testing.MockClock
+) -> None:
+    """Only the log tells of it."""
+    mock_clock.rate = 2
+    plant, top, _ = await _tree(tmp_path, 1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(plant.converter.run)
+        await trio.testing.wait_all_tasks_blocked()
+        plant.do(SetPolicy(top, TWO))
+        plant.do(PutConversion(top, TWO, None, ConversionState.RUNNING))
+        with trio.fail_after(30):
+            await until(lambda: not plant.converter.status())
+        nursery.cancel_scope.cancel()

@@ -207,3 +207,22 @@ async def test_it_runs_by_itself(tmp_path: Path, mock_clock: trio.testing.MockCl
     for number in plant.bricks.online():
         await plant.garbage.sweep(number, at_once=True)
     await plant.check_whole()
+
+
+async def test_what_was_said_to_another_node_is_begun_at_once(
+    tmp_path: Path, mock_clock: trio.testing.MockClock
+) -> None:
+    """Only the record of the brick tells of it: a drain, and another weight."""
+    mock_clock.rate = 5
+    plant = Plant(tmp_path, bricks=8)
+    await plant.fill(8, 4096)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(plant.mover.run)
+        await trio.testing.wait_all_tasks_blocked()
+        with trio.fail_after(100):
+            plant.stand(5, Standing.DRAINING)
+            await until(lambda: not _on(plant, 5))
+            before = _on(plant, 1)
+            plant.stand(1, Standing.ACTIVE, 0.01)
+            await until(lambda: _on(plant, 1) < before)
+        nursery.cancel_scope.cancel()

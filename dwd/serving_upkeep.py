@@ -1,0 +1,91 @@
+"""Verbs about work in the background, at a node that does not lead: the leader does that work, and is asked.
+
+Rules: what only shows something is answered here when the leader cannot be asked. Whoever waits for an end asks
+again and again, so that no call to the leader is long.
+"""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Final, cast
+
+import msgspec
+import trio
+
+from dwd.gateways.admin import Served, ShowProgress
+from dwd.model.errors import NotLeader, Stalled, Unreachable
+from dwd.serving_cluster import ClusterServices, answered_by_leader, passed_on
+from dwd.serving_regions import Led
+from dwd.wire.admin import Progress, decode_arguments
+from dwd.wire.reports import Report
+from dwd.wire.reports_protection import ScrubReport
+from dwd.wire.verb import Request
+from dwd.wire.verbs_bricks import BRICK_BALANCE
+from dwd.wire.verbs_protection import (
+    HEAL_STATUS,
+    PROTECT,
+    SCRUB_START,
+    SCRUB_STATUS,
+    ScrubStartRequest,
+    ScrubStatusRequest,
+)
+
+_LOOK_S: Final = 0.5
+_VERBS: Final = frozenset(verb.name for verb in (BRICK_BALANCE, HEAL_STATUS, PROTECT, SCRUB_START, SCRUB_STATUS))
+
+
+def led_upkeep(served: Iterable[Served]) -> list[Led]:
+    """Those of a node's own handlers that it lends to others while it leads."""
+    return [_led(one) for one in served if one.verb.name in _VERBS]
+
+
+def with_the_leader(services: ClusterServices, served: list[Served]) -> list[Served]:
+    """The same verbs; those that are the leader's are passed on to it."""
+    led = {one.verb.name: one for one in led_upkeep(served)}
+
+    def routed(own: Served) -> Served:
+        async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
+            if services.group.leads:
+                return await own.perform(arguments, show)
+            if own.verb is SCRUB_START:
+                return await _scrub(services, led, arguments, show)
+            if own.verb is BRICK_BALANCE:
+                return await passed_on(services, led[own.verb.name]).perform(arguments, show)
+            if own.verb is not PROTECT or _only_shows(arguments):
+                with suppress(NotLeader, Unreachable):
+                    return await answered_by_leader(services, led[own.verb.name], arguments)
+            return await own.perform(arguments, show)
+
+        return Served(own.verb, perform)
+
+    return [routed(one) if one.verb.name in led else one for one in served]
+
+
+def _led(served: Served) -> Led:
+    return Led(served.verb, lambda arguments: served.perform(arguments, lambda _: None))
+
+
+def _only_shows(arguments: msgspec.Raw) -> bool:
+    """What changes a policy goes through the log from any node; how far its conversion is, only the leader knows."""
+    request = decode_arguments(PROTECT, arguments)
+    return not (request.mode or request.pause or request.resume or request.revert)
+
+
+async def _scrub(
+    services: ClusterServices, led: Mapping[str, Led], arguments: msgspec.Raw, show: ShowProgress
+) -> Report:
+    """Have the leader begin one. Raises Stalled: it is waited for, and another node leads before its end."""
+
+    async def ask(verb: str, request: Request) -> ScrubReport:
+        report = await passed_on(services, led[verb]).perform(msgspec.Raw(msgspec.msgpack.encode(request)), show)
+        return cast("ScrubReport", report)
+
+    waits = decode_arguments(SCRUB_START, arguments).wait
+    report = await ask(SCRUB_START.name, ScrubStartRequest())
+    while waits and report.hurried:
+        total = report.bytes_read + report.bytes_left
+        show(Progress(report.bytes_read, total, "bytes", f"{report.damaged} damaged shards"))
+        await trio.sleep(_LOOK_S)
+        begun, report = report.started, await ask(SCRUB_STATUS.name, ScrubStatusRequest())
+        if not report.hurried and (report.running or report.started != begun):
+            raise Stalled("another node leads now, and scrubs at the usual pace: give `dwd scrub start` again")
+    return report
