@@ -45,11 +45,14 @@ def verify_blocks(checksums: Sequence[int], start: int, data: Buffer, body_lengt
         CorruptShard: naming the first block that is damaged.
     """
     block = block_bytes(body_length)
-    for number, checksum in enumerate(_checksums(data, block), start // block):
+    first, found = start // block, _checksums(data, block)
+    if found == checksums[first : first + len(found)]:  # in one step, for every read comes by here
+        return
+    for number, checksum in enumerate(found, first):
         if checksum != checksums[number]:
             raise CorruptShard(f"block {number} of the body does not match its checksum")
 
 
 def _checksums(data: Buffer, block: int) -> tuple[int, ...]:
     view = memoryview(data)
-    return tuple(xxhash.xxh3_64_intdigest(view[start : start + block]) for start in range(0, len(view), block))
+    return tuple(map(xxhash.xxh3_64_intdigest, [view[start : start + block] for start in range(0, len(view), block)]))
