@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.machines import Cluster
+from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
@@ -16,13 +16,29 @@ _CONTENT = bytes(range(256)) * 4096
 
 @pytest.fixture(scope="module")
 def cluster(shared_clusters: Callable[[], Cluster]) -> Cluster:
-    """Three nodes of two bricks, all of which the first writes to; it has mounted."""
+    """Three nodes of two bricks; the first has mounted."""
     made = shared_clusters()
     made.begin(3)
-    first = made.machines[0]
-    wait_until(lambda: sum(one["state"] == "online" for one in first.ask("brick ls")["bricks"]) == 6, "all bricks work")
-    first.mount()
+    _wait_until_all_work(made, 6)
+    made.machines[0].mount()
     return made
+
+
+def _wait_until_all_work(cluster: Cluster, bricks: int) -> None:
+    def working(machine: Machine) -> int:
+        return sum(one["state"] == "online" for one in machine.ask("brick ls")["bricks"])
+
+    wait_until(lambda: set(map(working, cluster.machines)) == {bricks}, "each node sees all bricks work")
+
+
+def _write(cluster: Cluster, name: str, content: bytes) -> None:
+    """Through the first node; a verb of another answers from the state that it has."""
+    durably(cluster.machines[0].path / name, content)
+
+    def sizes() -> set[object]:
+        return {machine.ask("where", f"/{name}", check=False).get("size") for machine in cluster.machines}
+
+    wait_until(lambda: sizes() == {len(content)}, "each node knows of it")
 
 
 def test_orphans_are_kept_on_the_bricks_of_other_nodes_too(cluster: Cluster) -> None:
@@ -40,12 +56,13 @@ def test_orphans_are_kept_on_the_bricks_of_other_nodes_too(cluster: Cluster) -> 
     first.stop()
     first.serve()
     wait_until(lambda: all(path.exists() for path in kept), "every brick has set its orphan aside", 30)
+    _wait_until_all_work(cluster, 6)
     assert (first.mount() / "file").read_bytes() == _CONTENT
 
 
 def test_what_if_nodes_are_lost(cluster: Cluster) -> None:
     """Each node counts the smallest files, too; without two of three there are no metadata, and so no files."""
-    durably(cluster.machines[0].path / "small", b"abc")
+    _write(cluster, "small", b"abc")
     for machine in cluster.machines[:2]:
         files = machine.ask("where", "/")
         for lost, fate in ((["node:1"], "zero-margin"), (["node:2", "node:3"], "unreadable")):
@@ -81,7 +98,7 @@ def test_a_follower_answers_for_scrub_healing_and_drains(cluster: Cluster) -> No
     leader = cluster.leader()
     assert leader is not None
     follower = next(machine for machine in cluster.machines if machine is not leader)
-    durably(cluster.machines[0].path / "scrubbed", _CONTENT)
+    _write(cluster, "scrubbed", _CONTENT)
     (place,) = follower.ask("where", "/scrubbed")["segments"]
     (shard,) = follower.bricks[0].glob(f"shards/*/{place['segment']}.*")
     shard.write_bytes(shard.read_bytes()[:-1])
@@ -89,10 +106,8 @@ def test_a_follower_answers_for_scrub_healing_and_drains(cluster: Cluster) -> No
     assert (scrub["running"], scrub["damaged"]) == (False, 1)
     assert follower.ask("scrub status", check=False)["started"] == scrub["started"]
     wait_until(lambda: follower.ask("heal status")["mended"] == 1, "the shard is mended")
-    added = follower.ask("brick add", str(cluster.root / "seventh"))["id"]
+    follower.ask("brick add", str(cluster.root / "seventh"))
     drained = next(one["id"] for one in follower.ask("brick ls")["bricks"] if one["path"] == str(follower.bricks[0]))
-    wait_until(
-        lambda: {one["id"]: one["state"] for one in leader.ask("brick ls")["bricks"]}.get(added) == "online", "it works"
-    )
+    _wait_until_all_work(cluster, 7)
     follower.ask("brick drain", str(drained), "--wait")
     assert drained not in {one["id"] for one in follower.ask("where", "/")["bricks"]}
