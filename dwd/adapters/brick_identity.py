@@ -106,7 +106,9 @@ def probe_brick(path: Path, expected: Superblock) -> None:
         VolumeMismatch: another brick lies in its place.
         BrickFault: it is gone, or cannot be read.
     """
-    if not (path / SHARDS).is_dir():
+    with brick_errors(path, "look at its folder"):
+        is_there = (path / SHARDS).is_dir()
+    if not is_there:
         raise BrickFault(f"brick {path}: the folder is gone, or its shards are; mount its disk, or replace the brick")
     problems = []
     for copy in _COPIES:
@@ -133,7 +135,9 @@ def load_superblock(path: Path) -> Superblock:
 
 def examine_superblock(path: Path) -> tuple[Superblock, dict[str, str]]:
     """What the copies say, and what is wrong with one that is damaged, by its name. Changes nothing."""
-    if not path.is_dir():
+    with brick_errors(path, "look at its folder"):  # a dead disk answers even that with an error
+        is_there = path.is_dir()
+    if not is_there:
         raise BrickFault(f"brick {path}: there is no such folder; mount its disk, or name the folder where it is now")
     good: list[Superblock] = []
     damaged: dict[str, str] = {}

@@ -99,7 +99,7 @@ def _lock_copies(folder: DataFolder, identity: VolumeIdentity) -> dict[BrickId, 
     locks: dict[BrickId, int] = {}
     for place in identity.bricks:
         mirror = MirrorFolder.of(folder.brick(place.path))
-        if not mirror.path.is_dir():
+        if not os.path.isdir(mirror.path):  # Path.is_dir raises what a dead disk answers
             continue
         try:
             locks[place.id] = mirror.lock()

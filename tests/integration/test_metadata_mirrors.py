@@ -200,3 +200,23 @@ def test_a_new_data_folder_takes_nothing_from_a_living_daemon(mirrored: Daemon, 
     assert result.code == 3, result
     assert result.error["code"] == "data-busy"
     fill(mirrored, 3)
+
+
+def test_a_brick_whose_disk_answers_only_with_errors_stops_nothing(tmp_path: Path) -> None:
+    """No start, and no daemon. Not even stat works on a dead disk; nor on a name that is too long, which needs none."""
+    daemon = Daemon(tmp_path / "data", ("--metadata-mirrors", "3"))
+    try:
+        client = daemon.start().client()
+        number = client.make(b"f").number
+        client.store(number, 0, b"x" * 300_000)
+        daemon.stop()
+        shutil.rmtree(daemon.brick(0))
+        daemon.brick(0).symlink_to("x" * 300)
+        client = daemon.start().client()
+        assert client.read_all(number) == b"x" * 300_000
+        daemon.brick(1).rename(tmp_path / "gone")  # at once: the daemon writes below it
+        daemon.brick(1).symlink_to("x" * 300)
+        wait_until(lambda: "brick 2 " in dwd("status", "--data", daemon.data, "--json").out)
+        assert client.read_all(number) == b"x" * 300_000
+    finally:
+        daemon.end()
