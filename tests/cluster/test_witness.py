@@ -30,7 +30,7 @@ def test_two_nodes_and_a_witness(clusters: Callable[[], Cluster]) -> None:
     durably(first.mount() / "before", before)
     wait_until(lambda: all(_may_stop(witness, machine) for machine in cluster.machines), "any one may stop")
     assert not _may_stop(witness, first, witness)
-    wait_until(lambda: first.path.stat() and first.values()["leases.held"], "leases are granted beside a witness")
+    wait_until(lambda: first.path.is_dir() and first.values()["leases.held"], "leases are granted beside a witness")
 
     second.kill()
     durably(first.path / "meanwhile", b"the second node lacks this")

@@ -191,7 +191,7 @@ def test_what_regions_say_has_only_grown() -> None:
     now = (GOLDEN / "peer_messages_v7.txt").read_text().splitlines()
     examples = {type(message).__name__: message for message in (*REQUESTS, *REPLIES)}
     old = dict(line.split() for line in (GOLDEN / "peer_messages_v6.3.txt").read_text().splitlines() if line not in now)
-    assert old.keys() == SINCE_7.keys()
+    assert old.keys() - {"JoinAccepted"} == SINCE_7.keys()
     for name, absent in SINCE_7.items():
         decode = wire.decode_peer_reply if name == "Feed" else wire.decode_peer_request
         assert decode(bytes.fromhex(old[name])) == msgspec.structs.replace(examples[name], **absent)

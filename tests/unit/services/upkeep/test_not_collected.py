@@ -68,5 +68,5 @@ async def test_another_region_gets_bytes_whose_segment_was_collected_since(tmp_p
     by_command = FetchSegment(plant.state.index)
     by_ranges = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH)
     await _repack_and_collect(plant, segment.id)
-    feeding = Feeding(plant.metadata, plant.segments, FileReader(plant.state, plant.segments))
+    feeding = Feeding(plant.metadata, plant.segments, FileReader(plant.state, plant.segments), lambda _: 0)
     assert (await feeding.segment(by_command))[1] == (await feeding.files(by_ranges))[1] == plant.model[number]
