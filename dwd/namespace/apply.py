@@ -1,6 +1,6 @@
 """apply(): one command, one outcome. Total and deterministic: the same log gives the same store, byte for byte.
 
-A refusal is an outcome, and changes nothing but the session's memory of it (invariant N6).
+A refusal is an outcome, and changes nothing but the session's memory of it (invariant N6), or of its fence.
 """
 
 import errno
@@ -68,8 +68,7 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
     if hindrance is leases.LEASED:
         return leases.LEASED
     outcome = hindrance or _perform(state, command)
-    if isinstance(outcome, Done):
-        leases.note_overtaking(state, command)
+    leases.note_overtaking(state, command, outcome)
     sessions.remember(state, command, outcome)
     return outcome
 

@@ -33,7 +33,7 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.lease_commands import OfLeases, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.namespace.lease_table import LeaseTable
-from dwd.namespace.outcomes import Done, Refused
+from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import LeaseRecord, LeaseStanding
 from dwd.namespace.state import State
 from dwd.namespace.whiteouts import LeaveWhiteout
@@ -108,16 +108,34 @@ def _is_overtaken(lost: list[LeaseRecord], numbers: list[InodeNumber]) -> bool:
     return any(len(one.overtaken) > LEASE_INODES_MAX or not set(one.overtaken).isdisjoint(numbers) for one in lost)
 
 
-def note_overtaking(state: State, command: Command) -> None:
-    """A command has happened: late bytes of another must not land on what it has written."""
-    leases = table(state)
-    if not (leases.by_id and isinstance(command.operation, StoreData | SetAttributes)):
+def note_overtaking(state: State, command: Command, outcome: Outcome) -> None:
+    """A command has come to this: on which files the late bytes of a fenced mount must not land any more.
+
+    Not on what another has written, cut, removed or replaced; nor on what it has itself changed in vain, for what it
+    wrote afterwards counted on that.
+    """
+    leases, is_own = table(state), outcome == FENCED and command.stamp != 0
+    if not leases.by_id:
         return
-    for number in touched(state, command.operation):
+    for number in touched(state, command.operation) if is_own else _written(state, command.operation, outcome):
         for one in leases.covering(number):
-            is_lost = one.standing is LeaseStanding.REVOKED and one.session != command.session
-            if is_lost and not _is_overtaken([one], [number]):
+            is_lost = one.standing is LeaseStanding.REVOKED and (one.session == command.session) == is_own
+            if is_lost and not _is_overtaken([one], [number]) and _is_file(state, number):
                 _put(state, replace(one, overtaken=(*one.overtaken, number)))
+
+
+def _written(state: State, operation: Operation, outcome: Outcome) -> Iterable[InodeNumber]:
+    if isinstance(outcome, Refused):
+        return ()
+    is_content = isinstance(operation, StoreData) or (
+        isinstance(operation, SetAttributes) and operation.size is not None
+    )
+    return touched(state, operation) if is_content else outcome.orphans
+
+
+def _is_file(state: State, number: InodeNumber) -> bool:
+    inode = state.find_inode(number)
+    return inode is not None and inode.is_regular
 
 
 def use_number(state: State, number: InodeNumber) -> bool:

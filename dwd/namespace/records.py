@@ -136,7 +136,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
     first: InodeNumber = InodeNumber(0)  # of the numbers that were lent with it
     end: InodeNumber = InodeNumber(0)  # behind the last of them; 0: none were
     next_number: InodeNumber = InodeNumber(0)  # the first of them that is not used
-    overtaken: tuple[InodeNumber, ...] = ()  # written by others since it was revoked; beyond LEASE_INODES_MAX: all are
+    overtaken: tuple[InodeNumber, ...] = ()  # files that take no late bytes; beyond LEASE_INODES_MAX: none does
 
 
 class EpochRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -174,18 +174,37 @@ def test_who_has_lost_a_write_lease_is_fenced() -> None:
 
 
 def test_late_bytes_land_where_nobody_else_has_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each time, whoever has read or renamed; but where others have written to more than is kept, nowhere."""
+    """Each time, whoever has read, renamed or set a mode; but where others have written to more than is kept, nowhere."""
     monkeypatch.setattr(leases, "LEASE_INODES_MAX", 1)
     volume = Shared()
     others = [volume.make(name).number for name in (b"one", b"two")]
     volume.revoke(volume.take(A, volume.file, *others, writes=True))
     late = StoreData(None, (FileData(volume.file, (), ((0, b"late"),)),))
-    for change in (StoreData(None, (FileData(volume.file, atime=9),)), Rename(volume.folder, b"f", ROOT, b"g")):
+    for change in (
+        StoreData(None, (FileData(volume.file, atime=9),)),
+        Rename(volume.folder, b"f", ROOT, b"g"),
+        SetAttributes(volume.file, mode=0o600),
+    ):
         assert isinstance(volume.by(B, change), Done)
     for other in others:
         assert isinstance(volume.by(A, late), Done)
         volume.by(B, SetAttributes(other, size=5))
     assert volume.by(A, late) == leases.FENCED
+
+
+@pytest.mark.parametrize("what", ["removed by another", "replaced by another", "its own chmod was refused"])
+def test_late_bytes_are_refused_where_they_would_go_astray(what: str) -> None:
+    """Into a file without a name they would be lost untold; into one that is not private yet, seen by all."""
+    volume = Shared()
+    volume.make(b"new")
+    volume.revoke(volume.take(A, volume.file, writes=True))
+    if what == "removed by another":
+        volume.by(B, Unlink(volume.folder, b"f"))
+    elif what == "replaced by another":
+        volume.by(B, Rename(ROOT, b"new", volume.folder, b"f"))
+    else:
+        assert volume.by(A, SetAttributes(volume.file, mode=0o600), STAMP) == leases.FENCED
+    assert volume.by(A, StoreData(None, (FileData(volume.file, (), ((0, b"late"),)),))) == leases.FENCED
 
 
 def test_leases_end_with_their_session_and_outlive_a_daemon() -> None:
