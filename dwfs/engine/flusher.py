@@ -339,6 +339,8 @@ class Flusher:
         self._update_blocks(flight, stored.inodes)
         self._inodes.learn_changed(stored.inodes, asked)
         self._remember(flight, stored.inodes)
+        if any(cargo.file.lease and self._inodes.cache.get(cargo.file.number) is None for cargo in flight.cargo):
+            self._inodes.forgotten += 1  # a page of a directory that was asked for before lacks what was closed
         self._land(flight, stored.inodes)
 
     def _endurance(self, error: DwError) -> float:

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.ids import ROOT, InodeNumber, LeaseId
 from dwd.model.inode import Inode
 from dwd.namespace.commands import SetAttributes
 from dwd.namespace.queries import list_directory
@@ -38,6 +38,18 @@ async def test_a_directory_that_is_known_whole_is_listed_here(world: World, auto
     assert [(entry.name, entry.cookie) for entry in told] == [(name, cookie) for name, _, cookie in here[2:]]
     world.namespace._ahead.forget()
     assert [name for name, _, _ in await listed(world, fh, here[20][2])] == [name for name, _, _ in here[21:]]
+
+
+async def test_a_page_does_not_lack_what_a_lease_had_kept_back(world: World, autojump_clock: object) -> None:
+    """The page is read, then the lease ends and its bytes are sent: they are neither dirty here, nor in the page."""
+    world.welcome(exclusive=False)
+    made = [await world.make(name) for name in (b"a", b"b")]
+    for inode in made:
+        world.dirty.write(inode.number, 0, b"closed", now=0.0, mtime=1, lease=LeaseId(1))
+    fh = world.namespace._directories.open(ROOT)
+    first = await listed(world, fh, entries_max=3)
+    await world.flusher.send_leased(LeaseId(1))
+    assert [inode.size for _, inode, _ in (first[-1], *await listed(world, fh, first[-1][2]))] == [6, 6]
 
 
 async def test_what_was_shed_since_is_not_shown_as_it_was(world: World, autojump_clock: object) -> None:
