@@ -186,8 +186,16 @@ class Files:
         return stat.S_IMODE(without_privileges(inode.mode) if mode is None else mode) & ~stat.S_ISGID
 
     async def prepare_truncate(self, number: InodeNumber, size: int) -> None:
-        """Before a size is set: what is dirty beyond is void, and nothing may land behind our back."""
-        await self._feeder.stop(await self._inodes.get_stored(number))
+        """Before a size is set: what is dirty beyond is void, and nothing may land behind our back.
+
+        Beside others it is sent first, unless no byte is stored or stays: it may have been closed, and until the daemon
+        has cut the file a reader would see what was there before it.
+        """
+        inode = await self._inodes.get_stored(number)
+        await self._feeder.stop(inode)
+        file = self._dirty.get(number)
+        if not self._coherence.exclusive and file is not None and file.bytes and (size or inode.size or file.flights):
+            await self._flusher.flush_file(number, durable=False)
         self._dirty.truncate(number, size)
         await self._flusher.wait_for_flights(number)
 

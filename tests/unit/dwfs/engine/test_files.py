@@ -113,6 +113,19 @@ async def test_truncating_takes_dirty_bytes_with_it(world: World, autojump_clock
     assert world.stored(made.number) == b"con\0\0\0"
 
 
+async def test_beside_others_a_truncation_drops_nothing_before_it_has_happened(
+    world: World, autojump_clock: MockClock
+) -> None:
+    """A lease may have kept the bytes back at close: who reads meanwhile must not see what was there before them."""
+    world.welcome(exclusive=False)
+    made, fh = await world.open(flags=os.O_RDWR)
+    await world.files.write(fh, 0, b"old")
+    await world.files.fsync(fh)
+    await world.files.write(fh, 0, b"new")
+    await world.files.prepare_truncate(made.number, 0)
+    assert await world.read(fh) == world.stored(made.number) == b"new"
+
+
 async def test_small_reads_fetch_a_block_once_and_never_show_it_stale(world: World, autojump_clock: MockClock) -> None:
     """What lands, or is cut off, is seen by the next read; a mount that is not alone keeps no blocks."""
     made, fh = await world.open()
