@@ -17,7 +17,7 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.model.errors import DwError
+from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import InodeNumber, LeaseId
 from dwd.model.limits import LEASE_IDS_MAX
 from dwd.namespace.lease_commands import ReturnLeases, TakeLease
@@ -229,14 +229,20 @@ class Leasing:
             await _answer(partial(self._client.tell, ReturnLeases(()), 0), lambda _: None)
 
     async def _return(self, ended: Sequence[_Ended]) -> None:
-        """If it fails, they are recalled when they are in the way, and returned then."""
+        """For as long as the daemon is away: one that is revoked meanwhile is never recalled again, and fences us."""
         await drop_attributes([number for one in ended for number in one.shown])
         ids = tuple(one.id for one in ended)
-        try:
-            await self._client.mutate(ReturnLeases(ids))
-        except DwError as error:
-            log.warning("%d leases could not be returned: %s", len(ids), error)
+        while await self._is_unanswered(ReturnLeases(ids)):  # noqa: ASYNC110 - nothing tells when it answers again
+            await trio.sleep(_FAILED_S)
         self._returning.difference_update(ids)
+
+    async def _is_unanswered(self, returning: ReturnLeases) -> bool:
+        try:
+            await self._client.mutate(returning)
+        except DwError as error:
+            log.warning("%d leases could not be returned: %s", len(returning.ids), error)
+            return isinstance(error, Unreachable)
+        return False
 
 
 async def _answer(ask: Callable[[Callable[[Call], None]], None], heard: Callable[[Call], None]) -> Call:
