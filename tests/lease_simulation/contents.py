@@ -1,0 +1,92 @@
+"""Whether the bytes and sizes that programs saw are those of one file system.
+
+A write counts from its close, and until then may be seen or not. So an answer is right if something put it there that
+began before the answer came, and nothing had wholly followed that when it was asked for (Lamport's regular register).
+Facts: what is in a `slot` of a file, and whether the file `reaches` into it. Of a file without a name nothing is said.
+"""
+
+from collections import defaultdict
+from collections.abc import Container, Mapping
+from typing import Final
+
+import attrs
+
+from dwd.model.ids import SessionId
+from dwd.namespace.commands import SetAttributes, StoreData
+from dwd.namespace.outcomes import Done
+from tests.lease_simulation.history import NEVER, SLOT_BYTES, SLOTS, Deed, Fact, Forbidden, History, Value
+
+
+@attrs.frozen
+class _Put:
+    value: Value
+    began: int
+    ended: int  # what begins later follows it; NEVER: it need not have happened
+    counts: int  # from when on it must be seen: later than it ended if its mount was fenced with it
+    by: Deed | None
+
+
+_EMPTY: Final = _Put(0, 0, 0, 0, None)
+
+
+class Contents:
+    """Of all files of a history."""
+
+    FACTS: Final = ("slot", "reaches")
+
+    def __init__(
+        self, history: History, lost: Container[Deed], ends: Mapping[SessionId, list[int]], orphaned: Mapping[int, int]
+    ) -> None:
+        """`ends`: when a mount was killed, or fenced. `orphaned`: from when on a file may have no name."""
+        self._history = history
+        self._ends = ends
+        self._orphaned = orphaned
+        self._stored = _stored(history)
+        self._puts: dict[Fact, list[_Put]] = defaultdict(lambda: [_EMPTY])
+        for deed in history.deeds:
+            if deed.slot is not None:
+                self._note_write(deed, deed.slot)
+            elif isinstance(deed.operation, SetAttributes) and deed.operation.size is not None:
+                ended = deed.ended if deed.has_succeeded and deed not in lost else NEVER
+                self._note_truncation(deed, deed.operation.size // SLOT_BYTES, ended)
+
+    def check(self, deeds: list[Deed]) -> None:
+        """Raises Forbidden."""
+        for deed in deeds:
+            for fact, value in deed.seen.items():
+                if fact[0] not in self.FACTS or self._orphaned.get(fact[1], NEVER) < deed.ended:
+                    continue
+                puts = self._puts[fact]
+                last = max((put for put in puts if put.counts < deed.began), key=lambda put: put.began)
+                if not any(put.value == value and put.began < deed.ended and put.ended >= last.began for put in puts):
+                    raise Forbidden(f"stale or wrong bytes: {deed} saw {fact} as {value!r}, after {last.by}")
+
+    def _note_write(self, deed: Deed, slot: int) -> None:
+        reached, number = self._history.reached, deed.numbers[0]
+        reached["closes held back"] += deed.is_held_back
+        stored = self._stored.get(deed.began, NEVER)
+        is_cut_off = any(deed.began < end < stored for end in self._ends.get(deed.session, ()))
+        ended = counts = deed.ended if deed.has_succeeded else NEVER
+        if is_cut_off and deed.is_held_back and not deed.is_synced:
+            reached["writes lost" if stored == NEVER else "writes that landed late"] += 1
+            ended, counts = NEVER if stored == NEVER else ended, max(ended, stored)
+        self._puts["slot", number, slot].append(_Put(deed.began, deed.began, ended, counts, deed))
+        for before in range(slot + 1):
+            self._puts["reaches", number, before].append(_Put(True, deed.began, ended, counts, deed))
+
+    def _note_truncation(self, deed: Deed, slots: int, ended: int) -> None:
+        for slot in range(SLOTS):
+            self._puts["reaches", deed.numbers[0], slot].append(_Put(slot < slots, deed.began, ended, ended, deed))
+            if slot >= slots:
+                self._puts["slot", deed.numbers[0], slot].append(_Put(0, deed.began, ended, ended, deed))
+
+
+def _stored(history: History) -> dict[int, int]:
+    """When the log took the bytes of each write."""
+    stored: dict[int, int] = {}
+    for entry in history.log:
+        if isinstance(store := entry.command.operation, StoreData) and isinstance(entry.outcome, Done):
+            data = b"".join(raw for file in store.files for _, raw in file.inline)
+            for at in range(0, len(data), SLOT_BYTES):
+                stored.setdefault(int.from_bytes(data[at : at + SLOT_BYTES]), entry.moment)
+    return stored

@@ -1,0 +1,173 @@
+"""What programs do on a mount: they stay with one directory and one file for a while, for so leases come about."""
+
+import random
+import stat
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import trio
+
+from dwd.model.ids import InodeNumber
+from dwd.namespace import commands
+from tests.lease_simulation.history import SLOT_BYTES, SLOTS
+from tests.lease_simulation.mounts import NAMES, XATTR, Mount
+
+_PAUSES_S: Final = (0.0, 0.0, 0.0, 0.0, 0.001, 0.001, 0.03, 0.03, 0.03, 0.3)
+
+
+class Program:
+    """One task."""
+
+    def __init__(self, mount: Mount, draw: random.Random, homes: Sequence[InodeNumber], restlessness: float) -> None:
+        """`restlessness`: the share of its steps at which it leaves home."""
+        self._mount = mount
+        self._draw = draw
+        self._homes = homes
+        self.directory = draw.choice(homes)
+        self._restlessness = restlessness
+        self._files: list[InodeNumber] = []  # that it met last
+        self._writes = draw.random() < 0.8
+
+    async def step(self, *, only_reads: bool) -> None:
+        """Wait a little, and do one thing."""
+        draw = self._draw
+        await trio.sleep(draw.choice(_PAUSES_S) + (0.13 if only_reads else 0.0))
+        if draw.random() < (0.1 if self.directory in self._homes else 0.25):
+            self.directory, self._writes = draw.choice(self._homes), draw.random() < 0.8
+        elif draw.random() < self._restlessness:
+            self.directory, self._writes = draw.choice(self._mount.directories), draw.random() < 0.5
+        steps: tuple[Callable[[], Awaitable[object]], ...]
+        if not only_reads and draw.random() < (0.75 if self._writes else 0.2):
+            steps = (
+                self._make,
+                self._make,
+                self._remove,
+                self._rename,
+                self._link,
+                self._set,
+                self._write,
+                self._write,
+            )
+        else:
+            steps = (self._lookup, self._list, self._list, self._stat, self._read, self._read, self._xattr)
+        await draw.choice(steps)()
+
+    async def settle(self) -> None:
+        """Make something twice at home: a lease is wished for, then."""
+        for home in self._homes:
+            self.directory = home
+            for name in NAMES[:2]:
+                await self._make_node(name, stat.S_IFREG | 0o644)
+                await trio.sleep(0.03)
+
+    async def visit(self) -> None:
+        """Look at all that is at home, and change some of it."""
+        await self._list()
+        await self._read()
+        await self._make()
+        for _ in range(2):
+            await self._draw.choice((self._read, self._write, self._make, self._remove, self._set))()
+
+    def _name(self) -> bytes:
+        return self._draw.choice(NAMES)
+
+    def _somewhere(self) -> InodeNumber:
+        is_far = self._draw.random() < 0.05 + 2 * self._restlessness
+        return self._draw.choice(self._mount.directories if is_far else (self.directory, *self._homes))
+
+    async def _file(self) -> InodeNumber | None:
+        if not self._files or self._draw.random() < 0.4:
+            await self._lookup()
+        files = [number for number in self._files[-2:] if number in self._mount.files]
+        return self._draw.choice(files) if files else None
+
+    async def _anything(self) -> InodeNumber:
+        return (await self._file() if self._draw.random() < 0.7 else None) or self.directory
+
+    async def _lookup(self) -> None:
+        found = await self._mount.lookup(self.directory, self._name())
+        if found is not None and found.is_regular:
+            self._files.append(found.number)
+
+    async def _list(self) -> None:
+        await self._mount.listing(self.directory)
+
+    async def _stat(self) -> None:
+        await self._mount.stat(await self._anything())
+
+    async def _xattr(self) -> None:
+        await self._mount.xattr(await self._anything())
+
+    async def _read(self) -> None:
+        if number := await self._file():
+            await self._mount.read(number)
+
+    async def _write(self) -> None:
+        draw = self._draw
+        if draw.random() < 0.1:
+            number = await self._anything()
+            await self._mount.sync(number, is_directory=number == self.directory)
+        elif file := await self._file():
+            open_s = draw.choice(_PAUSES_S) if draw.random() < 0.3 else 0.0
+            await self._mount.write(file, draw.randrange(SLOTS), open_s, sync=draw.random() < 0.15)
+
+    async def _make(self) -> None:
+        mode = stat.S_IFDIR | 0o755 if self._draw.random() < 0.15 else stat.S_IFREG | 0o644
+        name = self._name()
+        if await self._mount.lookup(self.directory, name) and self._draw.random() < 0.9:
+            await self._remove(name)
+        if await self._make_node(name, mode):
+            await self._write()
+
+    async def _make_node(self, name: bytes, mode: int) -> bool:
+        node = commands.MakeNode(self.directory, name, InodeNumber(0), mode, 0, 0)
+        async with self._mount.locked(node.parent):
+            made = await self._mount.change(node, node.parent)
+        if made is not None:
+            self._files.append(made.number)
+        return made is not None
+
+    async def _link(self) -> None:
+        if number := await self._file():
+            link = commands.Link(number, self._somewhere(), self._name())
+            async with self._mount.locked(number, link.parent):
+                await self._mount.change(link, number, link.parent)
+
+    async def _set(self) -> None:
+        draw, number = self._draw, await self._anything()
+        changes: list[commands.Operation] = [
+            commands.SetAttributes(number, mode=draw.randrange(0o1000)),
+            commands.SetXattr(number, XATTR, draw.randbytes(4)),
+            commands.SetXattr(number, XATTR, draw.randbytes(4)),
+            commands.RemoveXattr(number, XATTR),
+        ]
+        if number != self.directory:
+            changes += [commands.SetAttributes(number, size=SLOT_BYTES * draw.randrange(SLOTS + 1))] * 2
+        async with self._mount.locked(number):
+            await self._mount.change(draw.choice(changes), number)
+
+    async def _remove(self, name: bytes = b"") -> None:
+        mount, parent, name = self._mount, self.directory, name or self._name()
+        changes = mount.changes[parent]
+        found = await mount.lookup(parent, name)
+        if found is None:
+            return
+        removal = commands.RemoveDirectory if found.is_directory else commands.Unlink
+        async with mount.locked(parent, found.number):
+            if changes == mount.changes[parent]:  # the kernel looks under the lock
+                await mount.change(removal(parent, name), parent, found.number)
+        if self._draw.random() < 0.9:  # else it is still used, as if it were open
+            self._files = [number for number in self._files if number != found.number]
+
+    async def _rename(self) -> None:
+        mount = self._mount
+        move = commands.Rename(self.directory, self._name(), self._somewhere(), self._name())
+        changes = mount.changes[move.parent], mount.changes[move.new_parent]
+        moved = await mount.lookup(move.parent, move.name)
+        if moved is None:
+            return
+        victim = await mount.lookup(move.new_parent, move.new_name)
+        numbers = (move.parent, move.new_parent, moved.number, (victim or moved).number)
+        async with mount.locked(*numbers):
+            if changes == (mount.changes[move.parent], mount.changes[move.new_parent]):
+                await mount.change(move, *numbers)

@@ -1,0 +1,51 @@
+"""No history of mounts with leases breaks a promise; and they come to all that could."""
+
+import os
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from tests.lease_simulation.cli import story
+from tests.lease_simulation.history import History
+from tests.lease_simulation.simulation import live
+from tests.simulation.mutating import ROOT
+
+_SEEDS = range(40)
+_SEEDS_MAX = range(400)  # other code lives through other histories, which may take longer to come to everything
+_WANTED = {
+    *("read leases", "write leases", "answers from cache", "changes foreseen", "closes held back", "fsyncs"),
+    *("RecallLeases", "ReturnLeases", "RevokeLeases", "commands that met a lease", "commands logged twice"),
+    *("fenced commands", "writes lost", "writes that landed late", "kills"),
+    *("losses reported", "changes lost by a kill", "calls given up"),
+    *("mounts that stood still", "nodes that stood still", "connections that stood still", "connections lost"),
+    *("daemons restarted", "elections", "forwards lost or doubled"),
+}
+
+
+@pytest.mark.slow
+def test_promises_hold_where_everything_happens() -> None:
+    """A simulation that never fences anybody would prove nothing of fences."""
+    reached = Counter[str]()
+    for seed in _SEEDS_MAX:
+        if seed not in _SEEDS and not _WANTED - reached.keys():
+            break
+        history = History()
+        try:
+            live(seed, history)
+        except Exception as failure:
+            failure.add_note(f"scripts/sim_leases --seeds {seed} --story")
+            raise
+        reached += history.reached
+    assert not _WANTED - reached.keys()
+
+
+@pytest.mark.slow
+def test_a_seed_decides_everything() -> None:
+    """Also in another process, whose hashes are others."""
+    history = History()
+    live(1, history)
+    command = (sys.executable, "-m", "tests.lease_simulation.cli", "--seeds", "1", "--story")
+    other = {**os.environ, "PYTHONHASHSEED": "random"}
+    assert subprocess.check_output(command, cwd=ROOT, env=other, text=True, timeout=120).startswith(story(history))

@@ -1,0 +1,25 @@
+"""The simulation can fail: every bug that is put into the rules of leases, it catches."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.lease_simulation.cli import failure_of
+from tests.lease_simulation.history import Forbidden, History
+from tests.lease_simulation.mutations import ALL, mutated
+from tests.simulation.mutation import Mutation
+
+_LINES = Path(__file__).with_name("caught.txt").read_text(encoding="utf-8").splitlines()
+_CAUGHT = dict(line.split(" | ") for line in _LINES if not line.startswith("#"))
+_SEEDS = range(2000)  # if the one that caught it last lives through another history by now
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mutation", ALL, ids=lambda mutation: mutation.name)
+def test_mutation_is_caught(mutation: Mutation) -> None:
+    """By a seed that passes on the code as it is: for a defect that was found, that is its regression."""
+    with mutated(mutation):
+        failures = ((seed, failure_of(seed, History())) for seed in (int(_CAUGHT[mutation.name]), *_SEEDS))
+        seed, failure = next((one for one in failures if one[1] is not None), (0, None))
+    assert isinstance(failure, Forbidden), f"nobody noticed, or it is the patch that fails: {failure!r}"
+    assert failure_of(seed, History()) is None, f"scripts/sim_leases --seeds {seed} --story"
