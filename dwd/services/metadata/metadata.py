@@ -223,8 +223,8 @@ class Metadata:
         return self._consensus.is_durable
 
     def _may_be_lent(self, number: InodeNumber) -> bool:
-        """Another region's mounts may have numbers of its own."""
-        end = InodeNumber(self.state.volume.next_number)
+        """Another region's mounts may have numbers of its own; a follower may apply a loan before we do."""
+        end = InodeNumber(max(self.state.volume.next_number, self._next_number))
         return 0 < number < end and inode_bucket(number) == inode_bucket(end)
 
     def _new_numbers(self, count: int) -> InodeNumber:
