@@ -52,7 +52,9 @@ class Orphans:
     def add(self, numbers: Iterable[InodeNumber]) -> None:
         """These lost their last name: what is dirty of them need not be stored, unless somebody reads it still."""
         for number in numbers:
-            self._inodes.drop(number)
+            known = self._inodes.cache.get(number)
+            if known is None or known.links or self._dirty.get(number) is None:
+                self._inodes.drop(number)  # else an older answer to a store would take its place, with a link
             self._blocks.drop(number)
             if not self._references.is_open(number):
                 self._forget_bytes(number)
