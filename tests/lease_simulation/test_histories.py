@@ -14,6 +14,10 @@ from tests.simulation.mutating import ROOT
 
 _SEEDS = range(40)
 _SEEDS_MAX = range(400)  # other code lives through other histories, which may take longer to come to everything
+_FOUND = {
+    11261: "a leader that had not applied a lease yet gave another number to what was made under it",
+    12104: "the answer to a store brought back the link of a file that was removed meanwhile",
+}
 _WANTED = {
     *("read leases", "write leases", "answers from cache", "changes foreseen", "closes held back", "fsyncs"),
     *("RecallLeases", "ReturnLeases", "RevokeLeases", "commands that met a lease", "commands logged twice"),
@@ -39,6 +43,13 @@ def test_promises_hold_where_everything_happens() -> None:
             raise
         reached += history.reached
     assert not _WANTED - reached.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", _FOUND, ids=list(_FOUND.values()))
+def test_what_was_found_stays_mended(seed: int) -> None:
+    """As long as the seed lives through the same history."""
+    live(seed, History())
 
 
 @pytest.mark.slow
