@@ -6,13 +6,13 @@ Facts: what is in a `slot` of a file, and whether the file `reaches` into it. Of
 """
 
 from collections import defaultdict
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import attrs
 
 from dwd.model.ids import SessionId
-from dwd.namespace.commands import SetAttributes, StoreData
+from dwd.namespace.commands import Rename, SetAttributes, StoreData, Unlink
 from dwd.namespace.outcomes import Done
 from tests.lease_simulation.history import NEVER, SLOT_BYTES, SLOTS, Deed, Fact, Forbidden, History, Value
 
@@ -35,10 +35,11 @@ class Contents:
     FACTS: Final = ("slot", "reaches")
 
     def __init__(
-        self, history: History, lost: Container[Deed], ends: Mapping[SessionId, list[int]], orphaned: Mapping[int, int]
+        self, history: History, lost: Collection[Deed], ends: Mapping[SessionId, list[int]], orphaned: Mapping[int, int]
     ) -> None:
         """`ends`: when a mount was killed, or fenced. `orphaned`: from when on a file may have no name."""
         self._history = history
+        self._lost = lost
         self._ends = ends
         self._orphaned = orphaned
         self._stored = _stored(history)
@@ -67,12 +68,17 @@ class Contents:
         stored = self._stored.get(deed.began, NEVER)
         is_cut_off = any(deed.began < end < stored for end in self._ends.get(deed.session, ()))
         ended = counts = deed.ended if deed.has_succeeded else NEVER
-        if is_cut_off and deed.is_held_back and not deed.is_synced:
+        if is_cut_off and (deed.is_held_back or self._seemed_removed(deed)) and not deed.is_synced:
             reached["writes lost" if stored == NEVER else "writes that landed late"] += 1
             ended, counts = NEVER if stored == NEVER else ended, max(ended, stored)
         self._puts["slot", number, slot].append(_Put(deed.began, deed.began, ended, counts, deed))
         for before in range(slot + 1):
             self._puts["reaches", number, before].append(_Put(True, deed.began, ended, counts, deed))
+
+    def _seemed_removed(self, write: Deed) -> bool:
+        """Whether its mount may have taken the file's last name by a change that is lost: close drops the bytes."""
+        removals = (one for one in self._lost if isinstance(one.operation, Unlink | Rename) and one.began < write.ended)
+        return any(one.session == write.session and write.numbers[0] in one.numbers for one in removals)
 
     def _note_truncation(self, deed: Deed, slots: int, ended: int) -> None:
         for slot in range(SLOTS):
