@@ -14,6 +14,7 @@ class LeaseTable:
     def __init__(self, records: Iterable[LeaseRecord]) -> None:
         self.by_id: dict[LeaseId, LeaseRecord] = {}
         self.recalled: set[LeaseId] = set()
+        self._revoked: dict[LeaseId, SessionId] = {}
         self.named = 0  # inodes, by all leases together
         self._naming: dict[InodeNumber, tuple[LeaseId, ...]] = {}
         self._ranges: list[tuple[InodeNumber, LeaseId]] = []  # by their first numbers; no two overlap
@@ -37,6 +38,10 @@ class LeaseTable:
         """Whether another session may know more than the state."""
         return len(self._writing) > (session in self._writing)
 
+    def is_fenced(self, session: SessionId) -> bool:
+        """Whether a session has lost a write lease, and has not returned it yet."""
+        return session in self._revoked.values()
+
     def put(self, record: LeaseRecord) -> None:
         """Keep a lease, or how it stands now: whose it is and what it covers never change."""
         if record.id not in self.by_id:
@@ -46,6 +51,8 @@ class LeaseTable:
             self.recalled.add(record.id)
         else:
             self.recalled.discard(record.id)
+        if record.standing is LeaseStanding.REVOKED:
+            self._revoked[record.id] = record.session
 
     def _index(self, record: LeaseRecord) -> None:
         self.named += len(record.numbers)
@@ -63,6 +70,7 @@ class LeaseTable:
             return
         self.named -= len(record.numbers)
         self.recalled.discard(lease)
+        self._revoked.pop(lease, None)
         for number in record.numbers:
             if others := tuple(one for one in self._naming.pop(number) if one != lease):
                 self._naming[number] = others

@@ -96,32 +96,40 @@ def hindrance(state: State, command: Command) -> Refused | None:
         return None
     numbers = touched(state, command.operation)
     covering = [one for number in numbers for one in leases.covering(number)]
-    lost = [one for one in covering if one.session == command.session and one.standing is LeaseStanding.REVOKED]
-    if lost and (command.stamp or (isinstance(command.operation, StoreData) and _is_overtaken(lost, numbers))):
+    if command.stamp and leases.is_fenced(command.session):
+        return FENCED  # under whichever lease: it may count on one that was refused, as an unlink on a link
+    own = [one for one in covering if one.session == command.session]
+    if isinstance(command.operation, StoreData) and _is_overtaken(own, numbers):
         return FENCED
     if any(_bars(one, command.session, to_write=True) for one in covering):
         return FENCED if command.stamp else LEASED  # what its mount has answered cannot come later than it said
     return None
 
 
-def _is_overtaken(lost: list[LeaseRecord], numbers: list[InodeNumber]) -> bool:
-    return any(len(one.overtaken) > LEASE_INODES_MAX or not set(one.overtaken).isdisjoint(numbers) for one in lost)
+def _is_overtaken(own: list[LeaseRecord], numbers: list[InodeNumber]) -> bool:
+    return any(len(one.overtaken) > LEASE_INODES_MAX or not set(one.overtaken).isdisjoint(numbers) for one in own)
 
 
 def note_overtaking(state: State, command: Command, outcome: Outcome) -> None:
     """A command has come to this: on which files the late bytes of a fenced mount must not land any more.
 
     Not on what another has written, cut, removed or replaced; nor on what it has itself changed in vain, for what it
-    wrote afterwards counted on that.
+    wrote afterwards counted on that. A lease that stood until then is recalled, so that this ends.
     """
     leases, is_own = table(state), outcome == FENCED and command.stamp != 0
     if not leases.by_id:
         return
     for number in touched(state, command.operation) if is_own else _written(state, command.operation, outcome):
         for one in leases.covering(number):
-            is_lost = one.standing is LeaseStanding.REVOKED and (one.session == command.session) == is_own
+            is_holder = one.session == command.session
+            is_lost = is_holder and one.writes if is_own else not is_holder and one.standing is LeaseStanding.REVOKED
             if is_lost and not _is_overtaken([one], [number]) and _is_file(state, number):
-                _put(state, replace(one, overtaken=(*one.overtaken, number)))
+                _put(
+                    state,
+                    replace(
+                        one, overtaken=(*one.overtaken, number), standing=max(one.standing, LeaseStanding.RECALLED)
+                    ),
+                )
 
 
 def _written(state: State, operation: Operation, outcome: Outcome) -> Iterable[InodeNumber]:

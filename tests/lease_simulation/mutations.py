@@ -63,11 +63,11 @@ ALL: Final = (
     ),
     one(
         "what was foreseen under a revoked lease is applied", _FENCE, _TABLE,
-        "if lost and (command.stamp or ", "if lost and (",
+        "if command.stamp and leases.is_fenced(command.session):", "if False:",
     ),
     one(
         "late bytes land on those of another", _FENCE, _TABLE,
-        "if is_lost and not _is_overtaken([one], [number]):", "if False:",
+        "if is_lost and not", "if False and not",
     ),
     one(
         "a fenced change is told to nobody", _FENCE, "dwfs/engine/ahead.py",

@@ -183,8 +183,7 @@ class Mounts:
                 mount.peer.disconnect()
             mount.peer, mount.has_hung_up = peer, False
             others_here = any(m.peer is not None for m in self._mounts.values() if m is not mount)
-            holders = {lease.session for lease in leases.table(self._metadata.state).by_id.values()}
-            mount.exclusive = self._may_be_exclusive and not others_here and holders <= {mount.session}
+            mount.exclusive = self._may_be_exclusive and not others_here and self._is_unhindered(mount)
             mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
             mount.takes_grants = hello.takes_grants
             return mount, self._welcome(mount)
@@ -195,6 +194,11 @@ class Mounts:
         if self.is_lag_bounded and self._metadata.state.volume.region:
             return False
         return self._part.is_alone() and not self._is_shared and _is_all_ours(self._metadata.state)
+
+    def _is_unhindered(self, mount: Mount) -> bool:
+        """Whether no lease is in the way of what a mount answers itself: none of another, and no fence."""
+        table = leases.table(self._metadata.state)
+        return not table.is_fenced(mount.session) and all(one.session == mount.session for one in table.by_id.values())
 
     @property
     def leaves_whiteouts(self) -> bool:
@@ -324,8 +328,9 @@ class Mounts:
         (mount,) = self._mounts.values()
         if mount.peer is None or mount.exclusive or not (mount.takes_grants and self._may_be_exclusive):
             return
-        mount.exclusive = True
-        mount.peer.push(Granted())
+        if self._is_unhindered(mount):
+            mount.exclusive = True
+            mount.peer.push(Granted())
 
 
 def _is_all_ours(state: State) -> bool:

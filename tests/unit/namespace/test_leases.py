@@ -174,7 +174,7 @@ def test_who_has_lost_a_write_lease_is_fenced() -> None:
 
 
 def test_late_bytes_land_where_nobody_else_has_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each time, whoever has read, renamed or set a mode; but where others have written to more than is kept, nowhere."""
+    """Each time, whoever has read, renamed or set a mode; but nowhere if others have written to more than is kept."""
     monkeypatch.setattr(leases, "LEASE_INODES_MAX", 1)
     volume = Shared()
     others = [volume.make(name).number for name in (b"one", b"two")]
@@ -205,6 +205,20 @@ def test_late_bytes_are_refused_where_they_would_go_astray(what: str) -> None:
     else:
         assert volume.by(A, SetAttributes(volume.file, mode=0o600), STAMP) == leases.FENCED
     assert volume.by(A, StoreData(None, (FileData(volume.file, (), ((0, b"late"),)),))) == leases.FENCED
+
+
+def test_a_fence_takes_all_that_came_behind_it() -> None:
+    """Also under a lease that stands: an unlink must not happen for a link that did not, nor bytes for a chmod."""
+    volume = Shared()
+    lost, stands = volume.take(A, ROOT, writes=True), volume.take(A, volume.folder, volume.file, writes=True)
+    volume.revoke(lost)
+    late = StoreData(None, (FileData(volume.file, (), ((0, b"late"),)),))
+    assert volume.by(A, Link(volume.file, ROOT, b"kept"), STAMP) == leases.FENCED
+    assert volume.by(A, Unlink(volume.folder, b"f"), STAMP) == volume.by(A, late) == leases.FENCED
+    assert leases.table(volume.state).recalled == {stands}
+    volume.by(A, ReturnLeases((lost, stands)))
+    assert isinstance(volume.by(A, late), Done)
+    assert isinstance(volume.by(A, Unlink(volume.folder, b"f"), STAMP), Done)
 
 
 def test_leases_end_with_their_session_and_outlive_a_daemon() -> None:
