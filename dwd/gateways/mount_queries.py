@@ -7,8 +7,8 @@ from typing import Final, TypeAlias, assert_never
 
 from dwd.gateways.mount_services import MountServices
 from dwd.model.cluster import ReadLevel
-from dwd.model.errors import DwError, NamespaceRefusal
-from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
+from dwd.model.ids import ROOT, InodeNumber, SessionId
 from dwd.namespace import queries
 from dwd.namespace.commands import FileData
 from dwd.namespace.outcomes import Outcome, Refused
@@ -55,6 +55,15 @@ def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.Entry
             return wire.Space(services.space.total(), services.space.room().available, state.volume.inodes)
         case _:
             assert_never(query)
+
+
+def check_room(services: MountServices, session: SessionId, request: wire.Mutate) -> None:
+    """Whether something new may be named. A retry of what happened already needs no room. Raises NoSpace."""
+    try:
+        services.space.check_metadata()
+    except NoSpace:
+        if services.metadata.recalled(session, request.request) is None:
+            raise
 
 
 def changed(outcome: Outcome) -> wire.Reply:

@@ -17,13 +17,13 @@ from dwd.codec.memory import Buffer
 from dwd.gateways.attending import attend
 from dwd.gateways.channel import Channel
 from dwd.gateways.mount_leases import Barred, Foreseen, granted, in_the_way, standing
-from dwd.gateways.mount_queries import answer_to, brings, changed, changes, level_of
+from dwd.gateways.mount_queries import answer_to, brings, changed, changes, check_room, level_of
 from dwd.gateways.mount_services import MountServices
 from dwd.gateways.places import Place, Places
 from dwd.gateways.request_traces import RequestTraces
 from dwd.gateways.strong_queries import Answer, StrongQueries
 from dwd.model.cluster import ReadLevel
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Overloaded, Unreachable
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
 from dwd.model.limits import CONNECTIONS_MAX, FLIGHTS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.units import MIB
@@ -72,7 +72,7 @@ class MountConnection:
         self._held_bytes = 0
         self._eased = trio.Event()  # replaced each time that less is in hand
         self._stale: dict[ReadLevel, list[_Query]] = {}  # queries of this turn that the state is too old for
-        self._strong = StrongQueries(services.strong, self._answer)
+        self._strong = StrongQueries(services.strong, self._answer, self._refuse, self._until_room)
         self._nursery: trio.Nursery | None = None
         self._traces = RequestTraces(services.tracing, lambda: self._mount.session if self._mount else b"")
 
@@ -144,8 +144,7 @@ class MountConnection:
         self._submitted = False
         self._in_turn = False
         self._flush()
-        while self._is_full:
-            await self._eased.wait()
+        await self._until_room()
         brought, self._changes = self._changes, False
         if brought and metadata.is_behind:
             await metadata.catch_up()  # who only reads need not wait for that
@@ -157,6 +156,10 @@ class MountConnection:
             or self._held_bytes >= _HELD_BYTES_MAX
             or self._channel.waiting_bytes >= _OUTBOX_BYTES_MAX
         )
+
+    async def _until_room(self) -> None:
+        while self._is_full:
+            await self._eased.wait()
 
     def _ease(self) -> None:
         eased, self._eased = self._eased, trio.Event()
@@ -192,7 +195,8 @@ class MountConnection:
             realm = self._strong.realm_of(frame.correlation, request)
             if realm is not None:
                 dispatch = partial(self._dispatch, frame, request, mount)
-                self._start(frame, self._strong.ask(frame.correlation, realm, dispatch), brings(request))
+                if self._nursery is not None:
+                    self._nursery.start_soon(self._strong.admit(frame.correlation, request, realm, dispatch))
             elif level is None:
                 self._dispatch(frame, request, mount)
             else:
@@ -200,7 +204,7 @@ class MountConnection:
                 self._slow += 1
                 self._held_bytes += brings(request)
         except DwError as failure:
-            self._answer(frame.correlation, self._traces.failed(frame.correlation, failure))
+            self._refuse(frame.correlation, failure)
         finally:
             if traced is not None:
                 self._traces.leave(traced)
@@ -238,7 +242,7 @@ class MountConnection:
         failure = Unreachable("no leader of the cluster has answered; see `dwd node ls`")
         in_turn, self._in_turn = self._in_turn, True
         for frame, _ in waiting:
-            self._answer(frame.correlation, self._traces.failed(frame.correlation, failure))
+            self._refuse(frame.correlation, failure)
         self._end_answers(in_turn=in_turn)
 
     def _end_waiting(self, waiting: "list[_Query]") -> None:
@@ -314,7 +318,7 @@ class MountConnection:
             self._start(frame, self._change_there(request, mount))
             return
         if isinstance(request.operation, _GROWING):
-            self._check_room(request, mount)
+            check_room(self._services, mount.session, request)
 
         def done(outcome: Outcome) -> None:
             if request.stamp:
@@ -343,14 +347,6 @@ class MountConnection:
     async def _answer_far(self, outcome: Done, reply: wire.Reply) -> wire.Reply:
         await self._services.levels.reached(outcome)
         return reply
-
-    def _check_room(self, request: wire.Mutate, mount: Mount) -> None:
-        """Whether something new may be named. A retry of what happened already needs no room. Raises NoSpace."""
-        try:
-            self._services.space.check_metadata()
-        except NoSpace:
-            if self._services.metadata.recalled(mount.session, request.request) is None:
-                raise
 
     def _read(self, frame: Frame, request: wire.Read) -> None:
         data = self._services.reader.read_nowait(request.number, request.offset, request.length)
@@ -414,7 +410,7 @@ class MountConnection:
                 if reply is not None:
                     self._answer(frame.correlation, reply)
             except DwError as failure:
-                self._answer(frame.correlation, self._traces.failed(frame.correlation, failure))
+                self._refuse(frame.correlation, failure)
             finally:
                 self._slow -= 1
                 self._held_bytes -= held_bytes
@@ -424,6 +420,9 @@ class MountConnection:
         self._held_bytes += held_bytes
         if self._nursery is not None:
             self._nursery.start_soon(answer)
+
+    def _refuse(self, correlation: int, failure: DwError) -> None:
+        self._answer(correlation, self._traces.failed(correlation, failure))
 
     def _answer(self, correlation: int, message: Answer, payload: Buffer = b"") -> None:
         if correlation in self._strong.held:

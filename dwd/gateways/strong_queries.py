@@ -1,19 +1,25 @@
-"""A mount's queries in realms of level Strong: made as any other, between two looks at what all regions have."""
+"""A mount's queries in realms of level Strong: made as any other, between two looks at what all regions have.
 
-from collections.abc import Callable
-from typing import TypeAlias
+They are not in the connection's hand while they wait for other regions, for that would hold up all else of the mount.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
 
 import attrs
 import trio
 
 from dwd.codec.memory import Buffer
-from dwd.gateways.mount_queries import QUERIES, failed
-from dwd.model.errors import DwError
+from dwd.gateways.mount_queries import QUERIES, brings, failed
+from dwd.model.errors import DwError, Overloaded
 from dwd.model.region import RealmId
+from dwd.model.units import MIB
 from dwd.services.regions.strong_reads import StrongReads
 from dwd.wire import messages as wire
 
 Answer: TypeAlias = wire.Reply | wire.EntryRows | wire.Push
+_WAITING_MAX: Final = 256  # refuse; a mount has at most 100 requests of the kernel in hand
+_WAITING_BYTES_MAX: Final = 128 * MIB  # refuse; that they bring or will bring
 
 
 @attrs.define(eq=False)
@@ -31,16 +37,40 @@ class StrongQueries:
 
     reads: StrongReads
     answer: Callable[[int, Answer, Buffer], None]
+    refuse: Callable[[int, DwError], None]
+    until_room: Callable[[], Awaitable[None]]  # in the connection's hand
     held: dict[int, _Held] = attrs.field(factory=dict, init=False)  # by correlation: their answers come to hold()
+    _count: int = attrs.field(default=0, init=False)
+    _bytes: int = attrs.field(default=0, init=False)
 
     def realm_of(self, correlation: int, request: wire.Request) -> RealmId | None:
         """Of a query that is one of these, unless it is being made: it comes again if a lease was in its way."""
         about = QUERIES.get(type(request))
         return None if about is None or correlation in self.held else self.reads.realm_of(about(request))
 
-    async def ask(self, correlation: int, realm: RealmId, dispatch: Callable[[], None]) -> None:
-        """Have it made by `dispatch`, and answer it. Raises Unreachable."""
+    def admit(
+        self, correlation: int, query: wire.Request, realm: RealmId, dispatch: Callable[[], None]
+    ) -> Callable[[], Awaitable[None]]:
+        """The task that has it made by `dispatch`, and answers it. Raises Overloaded."""
+
+        async def task() -> None:
+            try:
+                await self._ask(correlation, realm, dispatch)
+            except DwError as failure:
+                self.refuse(correlation, failure)
+            finally:
+                self._count -= 1
+                self._bytes -= brings(query)
+
+        if self._count >= _WAITING_MAX or self._bytes + brings(query) > _WAITING_BYTES_MAX:
+            raise Overloaded(f"{self._count} reads of this mount wait for other regions; try again later")
+        self._count += 1
+        self._bytes += brings(query)
+        return task
+
+    async def _ask(self, correlation: int, realm: RealmId, dispatch: Callable[[], None]) -> None:
         async with self.reads.reading(realm):
+            await self.until_room()
             held = self.held.setdefault(correlation, _Held())
             try:
                 dispatch()

@@ -245,6 +245,27 @@ async def test_what_was_read_at_level_strong_is_told_only_when_all_regions_have_
             assert type(answer) is (wire.Failed if is_away else wire.Bytes)
 
 
+@pytest.mark.parametrize(("length", "most"), [(1, 256), (READ_BYTES_MAX, 128)])
+async def test_reads_that_wait_for_regions_hold_up_nothing_else(length: int, most: int) -> None:
+    """So many wait, the rest is refused, and what comes behind is answered; they take turns at the disks."""
+    services = Services(abroad=Abroad(ROOT_REALM))
+    reads = [_frame(number, wire.Read(InodeNumber(2), 0, length)) for number in range(1, most + 2)]
+    with trio.fail_after(_S_MAX):
+        async with trio.open_nursery() as nursery, await _greet(services, nursery) as mount:
+            for _ in range(2):  # those that were answered have made room
+                services.disks, services.abroad.confirmed = trio.Event(), trio.Event()
+                await mount.send_all(b"".join(reads))
+                (refusal,) = await _answers(mount, 1)
+                assert cast("wire.Failed", refusal).code == Overloaded.code
+                await trio.testing.wait_all_tasks_blocked()
+                services.disks.set()
+                await mount.send_all(_frame(MANY, wire.Recalled()))
+                assert await _answers(mount, 1) == [wire.Acknowledged()]
+                services.abroad.confirmed.set()
+                assert await _answers(mount, most) == [wire.Bytes()] * most
+            assert services.reading_most == 32
+
+
 async def test_who_brings_changes_waits_while_too_many_have_no_outcome() -> None:
     """One read of the socket is taken, the next when there is room; who only reads is answered meanwhile."""
     services = Services(is_given=True)
