@@ -1,8 +1,8 @@
 """Reads at level Strong: none misses what was acknowledged, and none shows what a later one could miss (ADR 25).
 
 Rules: before a read, whoever takes the realm's changes is asked. It answers when all regions that count have all that
-it had then, and have said since that it is the home. If more than that is in the state when the read has been made, it
-is asked once more before the answer is given. Reads that wait share the next question.
+it had then, and those with data have said since that it is the home. If more than that is in the state when the read
+has been made, it is asked once more before the answer is given. Reads that wait share the next question.
 """
 
 from collections import defaultdict
@@ -15,7 +15,7 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.model.errors import BadRequest, DwError, Overloaded, Unreachable
+from dwd.model.errors import BadRequest, DwError, Overloaded, ProtocolMismatch, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.namespace import outbox, region_rows
@@ -108,8 +108,10 @@ class StrongReads:
 
     def _writers(self, realm: RealmRecord) -> list[RegionId]:
         """The regions that take its changes."""
-        if realm.mode is RealmMode.HOME:
-            return [realm.home]
+        return [realm.home] if realm.mode is RealmMode.HOME else self._with_data()
+
+    def _with_data(self) -> list[RegionId]:
+        """The regions that count, but for witnesses: those become no home, and may never have heard of a realm."""
         every = region_rows.regions(self._metadata.state)
         return [one.id for one in every if one.standing is RegionStanding.ACTIVE and not one.witness]
 
@@ -132,6 +134,11 @@ class StrongReads:
         begun = next(self._moments)
         try:
             rounds.confirmed = await self._round(self._realms[realm])
+        except ProtocolMismatch as mismatch:  # it does not pass while a read waits
+            raise Unreachable(
+                f"at level strong a read needs every region, and one is too old ({mismatch}); until then a lower "
+                "`dwd geo level` lets reads go on"
+            ) from mismatch
         except DwError as failure:
             rounds.problem = str(failure)
             await trio.sleep(_AGAIN_S)
@@ -168,8 +175,7 @@ class StrongReads:
             return ReadConfirmed(LogIndex(0))
         upto, last = LogIndex(state.volume.changed), outbox.last(state)
         if realm.mode is RealmMode.HOME:  # any other may have taken our place; who asks has said that it has not
-            active = (one.id for one in region_rows.regions(state) if one.standing is RegionStanding.ACTIVE)
-            await _of_each(set(active) - {sender, realm.home}, partial(self._ask, question))
+            await _of_each(set(self._with_data()) - {sender, realm.home}, partial(self._ask, question))
         await self._levels.kept(realm, last)
         return ReadConfirmed(upto)
 

@@ -1,6 +1,7 @@
 """Reads at level Strong, in regions that follow each other by the real questions, over wires of a test."""
 
 import random
+import stat
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
@@ -10,10 +11,12 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.model.errors import Unreachable
+from dwd.model.errors import ProtocolMismatch, Unreachable
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionStanding
-from dwd.namespace import region_rows, taking_over
-from dwd.namespace.realms import shown
+from dwd.namespace import outbox, region_rows, taking_over
+from dwd.namespace.commands import Replicate
+from dwd.namespace.realms import next_realm, shown
+from tests.unit.namespace.sites import cursor, enter, found
 from tests.unit.services.regions.region_world import Region, World, pulling, running, three_sites
 
 ROUND_TRIP_S = 0.05
@@ -135,6 +138,36 @@ async def test_a_lower_level_ends_the_waiting(autojump_clock: MockClock) -> None
         world.lost.add(third.site.region)
         nursery.start_soon(home.metadata.perform, replace(shown(home.realm), level=GeoLevel.QUORUM))
         assert await second.read() == set()
+
+
+async def test_a_witness_need_not_know_the_realm(autojump_clock: MockClock) -> None:
+    """It was away when that was made, and went on where the outbox began."""
+    one = found()
+    two = enter("two", [one])
+    witness = enter("witness", [one, two], witness=True)
+    async with running(one, two, witness, level=GeoLevel.LOCAL, voters=()) as world:
+        home, realm = world.regions[one.region], next_realm(one.state)
+        root = one.make(b"d", stat.S_IFDIR | 0o755).number
+        one.do(replace(shown(home.realm), id=realm, root=root, epoch=1, level=GeoLevel.STRONG))
+        skipped = outbox.last(one.state)
+        witness.do(Replicate(one.region, cursor(witness, one), (), skipped, everywhere=skipped))
+        async with pulling(world), home.strong.reading(realm):
+            assert realm not in region_rows.realms(witness.state)
+
+
+async def test_a_region_that_is_too_old_is_not_waited_for(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    """Asking again would not help."""
+
+    async def too_old(*_: object) -> None:
+        raise ProtocolMismatch("node 1 speaks protocol version 6")
+
+    async with strong() as world:
+        home, second, third = world.regions.values()
+        monkeypatch.setattr(third.strong, "confirm", too_old)
+        with trio.fail_after(1):
+            assert [await one.read() for one in (home, second)] == [None, None]
 
 
 async def test_what_reads_cost(autojump_clock: MockClock) -> None:
