@@ -192,6 +192,8 @@ def _dispatch_agreement(state: State, operation: OfAgreement) -> Done:
             return promising.cast_vote(state, operation)
         case region_commands.EndVoting():
             return promising.end_voting(state, operation)
+        case region_commands.GiveWay():
+            return promising.give_way(state, operation)
         case region_commands.Confirm():
             return merging.confirm(state, operation)
         case region_commands.SettleConflict():

@@ -26,6 +26,7 @@ from dwd.namespace.region_commands import (
     EndVoting,
     EnterRegions,
     FoundRegions,
+    GiveWay,
     LimitRegion,
     Promise,
     PutRealm,
@@ -382,7 +383,7 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     contests: tuple[Contest, ...] = ()  # of `inodes`
 
 
-OfAgreement: TypeAlias = Promise | CastVote | EndVoting | Confirm | SettleConflict  # what no region decides alone
+OfAgreement: TypeAlias = Promise | CastVote | EndVoting | GiveWay | Confirm | SettleConflict  # no region decides alone
 OfRegions: TypeAlias = (
     FoundRegions
     | EnterRegions

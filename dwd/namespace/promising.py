@@ -16,7 +16,7 @@ from dwd.model.region import RegionId
 from dwd.namespace import region_rows, witnessing
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import Ballot, CastVote, EndVoting, Promise
+from dwd.namespace.region_commands import Ballot, CastVote, EndVoting, GiveWay, Promise
 from dwd.namespace.state import State
 
 
@@ -31,6 +31,18 @@ def is_given_up(state: State, home: RegionId) -> bool:
     Else a home could acknowledge what we have, and had not when we voted.
     """
     return any(one.home == home != latest(one)[1] for one in region_rows.realms(state).values())
+
+
+def has_given_way(state: State, realm: RealmRecord) -> bool:
+    """Whether this region was told of another home in its place: of a realm, or of one that it may be a stray in."""
+    known = region_rows.realms(state)
+    for _ in known:
+        if realm.home == state.volume.region != latest(realm)[1]:
+            return True
+        if realm.above == realm.id or realm.above not in known:
+            break
+        realm = known[realm.above]
+    return False
 
 
 def ballot(state: State, realm: RealmRecord, epoch: int) -> Ballot | None:
@@ -93,6 +105,14 @@ def cast_vote(state: State, op: CastVote) -> Done:
     if realm is None or realm.renewed != op.seen or objection(state, op.ballot):
         raise NamespaceRefusal(errno.ESTALE)
     _stand_by(state, realm, op.ballot.epoch, op.ballot.region)
+    return Done()
+
+
+def give_way(state: State, op: GiveWay) -> Done:
+    """Stand by the home that has taken our place, unless something later is known."""
+    realm = region_rows.realms(state).get(op.realm)
+    if realm is not None and realm.home == state.volume.region != op.home and (op.epoch, op.home) > latest(realm):
+        _stand_by(state, realm, op.epoch, op.home)
     return Done()
 
 

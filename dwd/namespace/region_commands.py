@@ -119,6 +119,14 @@ class EndVoting(msgspec.Struct, frozen=True, array_like=True, tag=45):
     epoch: int
 
 
+class GiveWay(msgspec.Struct, frozen=True, array_like=True, tag=48):
+    """A third region knows another home in the place of this one, which stands by that until its own word comes."""
+
+    realm: RealmId
+    epoch: int
+    home: RegionId
+
+
 class LimitRegion(msgspec.Struct, frozen=True, array_like=True, tag=46):
     """Say how fast bytes may go between this region and another, from one minute of the day (UTC) to another."""
 

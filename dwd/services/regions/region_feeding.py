@@ -27,9 +27,11 @@ from dwd.namespace import merging, outbox, region_rows, witnessing
 from dwd.namespace.commands import Command, FileData, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.outcomes import Outcome
+from dwd.namespace.promising import latest
 from dwd.namespace.realms import is_changed_here
 from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import Acked
+from dwd.namespace.region_commands import Acked, GiveWay
+from dwd.namespace.sessions import all_know_leases
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.metadata import Metadata
@@ -216,22 +218,26 @@ class Feeding:
     async def acked(self, region: RegionId, request: TellAcked) -> None:
         """What all regions have need not be kept.
 
-        Raises Overloaded: it knows of a home in our place, and has passed our changes over. Were its word logged before
-        we have heard of that home, they would be acknowledged.
+        Who knows of a home in our place has passed our changes of that realm over. That is logged before its word, by
+        which they would be acknowledged. Raises Overloaded: it cannot be, so the word is not taken.
         """
-        if self._is_deposed(request):
+        state = self._metadata.state
+        for news in self._other_homes(request):
+            if all_know_leases(state):  # they came with the same version: an older node would stop at the command
+                await self._metadata.perform(news)
+        if self._other_homes(request) and not merging.copied_from(state):  # a whole sync waits for such words
             raise Overloaded("another region has taken its place as a home, and it has not heard of that yet")
-        record = region_rows.find_region(self._metadata.state, region)
+        record = region_rows.find_region(state, region)
         if record is not None and record.acked < request.index:
             await self._metadata.perform(Acked(region, request.index))
 
-    def _is_deposed(self, request: TellAcked) -> bool:
+    def _other_homes(self, request: TellAcked) -> list[GiveWay]:
+        """What it says of realms that we take for ours."""
         state = self._metadata.state
-        if merging.copied_from(state):
-            return False  # the whole sync by which we would hear of it waits for such words
-        me, realms = state.volume.region, region_rows.realms(state)
-        mine = {one.id: one.epoch for one in realms.values() if one.home == me and _counts_words(one)}
-        return any(home != me and (epoch, home) > (mine[one], me) for one, epoch, home in request.homes if one in mine)
+        me, realms = state.volume.region, region_rows.realms(state).values()
+        mine = {one.id: one.epoch for one in realms if one.home == me == latest(one)[1] and _counts_words(one)}
+        told = (GiveWay(*one) for one in request.homes if one[0] in mine)
+        return [one for one in told if one.home != me and (one.epoch, one.home) > (mine[one.realm], me)]
 
     async def segment(self, request: FetchSegment) -> tuple[SegmentBytes, Buffer]:
         """The bytes that a command names. Raises NothingToDo: it is not kept here any more; SegmentLost."""

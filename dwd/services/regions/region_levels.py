@@ -23,6 +23,7 @@ from dwd.namespace import keys, outbox, region_rows
 from dwd.namespace.commands import Command, StoreData
 from dwd.namespace.outbox import OUTBOX
 from dwd.namespace.outcomes import Done, Outcome, Refused
+from dwd.namespace.promising import has_given_way
 from dwd.namespace.realms import is_changed_here, is_leased
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Acked, PutRegion
@@ -108,12 +109,17 @@ class Levels:
         with trio.move_on_after(WAIT_S_MAX), DELAYS.during("region", self._last()):
             while True:
                 heard, now = self._heard, region_rows.realms(self.state)[realm.id]
-                if not now.merges and (now.home, now.reached) != (realm.home, realm.reached):
+                if not now.merges and self._is_replaced(realm, now):
                     raise Unreachable("another region has become its home: what was done here may not count")
                 if not self._is_awaited(now) or (self.holds(now) and self._is_kept(now, index, with_bytes)):
                     return
                 await heard.wait()
         raise Unreachable("it is done here, and not known to be in as many regions as `dwd geo level` says")
+
+    def _is_replaced(self, before: RealmRecord, now: RealmRecord) -> bool:
+        """Whether another region has taken our place: others say that they have our changes, and pass them over."""
+        is_told = self._is_awaited(now) and has_given_way(self.state, now)
+        return is_told or (now.home, now.reached) != (before.home, before.reached)
 
     def _found_with_bytes(self) -> LogIndex:
         """The last that named a segment before this daemon began; one of the last rows, if none of these did.

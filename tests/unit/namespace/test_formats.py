@@ -91,6 +91,7 @@ from dwd.namespace.region_commands import (
     EndVoting,
     EnterRegions,
     FoundRegions,
+    GiveWay,
     LimitRegion,
     Promise,
     PutRealm,
@@ -201,6 +202,7 @@ OPERATIONS: list[Operation] = [
     EndVoting(RealmId(17), 4),
     CastVote(Ballot(RealmId(17), 4, RegionId(2), (3, RegionId(1)), LogIndex(7), (RegionId(1),)), LogIndex(8)),
     LimitRegion(RegionId(2), 1 << 20, 480, 1080),
+    GiveWay(RealmId(17), 4, RegionId(2)),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
@@ -330,7 +332,7 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden = pinned("commands_v1.11.txt")
+    golden = pinned("commands_v1.12.txt")
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:
@@ -393,15 +395,13 @@ def test_what_differs_from_before() -> None:
     before, now = now, pinned("commands_v1.6.txt")
     assert now == before | {name: now[name] for name in ("BeginRotation", "AdvanceRotation")}
     before, now = now, pinned("commands_v1.7.txt")
-    assert now == {name: b"\x96" + raw[1:] + b"\0" for name, raw in before.items()} | {
-        "TakeNumbers": now["TakeNumbers"]
-    }
+    stamped = {name: b"\x96" + raw[1:] + b"\0" for name, raw in before.items()}
+    assert now == stamped | {"TakeNumbers": now["TakeNumbers"]}
     changed = {name for name, raw in pinned("records_v1.1.txt").items() if raw != pinned("records_v1.2.txt")[name]}
     assert changed == {"V", "I", "I-protected", "M"}
     rows = pinned("records_v1.3.txt")
     assert rows == pinned("records_v1.2.txt") | {"A": rows["A"]}
-    before, now = rows, pinned("records_v1.4.txt")
-    assert {name for name in now if now[name] != before.get(name)} == {"M", "M-daemon", "M-lent"}
+    assert {name for name, _ in pinned("records_v1.4.txt").items() - rows.items()} == {"M", "M-daemon", "M-lent"}
 
 
 @pytest.mark.parametrize(

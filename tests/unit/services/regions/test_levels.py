@@ -1,5 +1,6 @@
 """What each level does when something is lost, as docs/OPERATIONS.md has it: a case for each line of its table."""
 
+import stat
 from pathlib import Path
 from typing import Final
 
@@ -9,10 +10,14 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.errors import Unreachable
+from dwd.model.ids import InodeNumber
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode
 from dwd.namespace import region_rows
+from dwd.namespace.commands import MakeNode
 from dwd.namespace.outcomes import Done
-from dwd.namespace.realms import shown
+from dwd.namespace.realms import next_realm, shown
+from dwd.namespace.region_commands import PutRealm
+from dwd.services.regions import region_feeding
 from tests.unit.namespace.sites import Site, cursor, enter, found
 from tests.unit.services.regions.region_world import Region, World, following, pulling, running, three_sites
 
@@ -95,6 +100,36 @@ async def test_a_home_that_was_replaced_by_hand_acknowledges_nothing(
         assert not await old.make(b"stray")
         assert cursor(new.site, old.site) > new.realm.forked
         assert new.site.find(b"stray") is None
+
+
+def _realm_of(home: Region, root: InodeNumber) -> PutRealm:
+    """Make a directory a realm of its own."""
+    realm = replace(shown(home.realm), id=next_realm(home.site.state), root=root, epoch=1)
+    home.site.do(realm)
+    return realm
+
+
+@pytest.mark.parametrize("is_up_to_date", [True, False])
+async def test_a_home_that_was_replaced_in_one_directory_goes_on_in_the_rest(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, is_up_to_date: bool
+) -> None:
+    """With the third region, which knows the new home; but not while a node of its own is too old to note that."""
+    if not is_up_to_date:
+        monkeypatch.setattr(region_feeding, "all_know_leases", lambda _: False)
+    async with running(*three_sites(), voters=()) as world:
+        old, new, third = world.regions.values()
+        taken, below = _realm_of(old, old.site.make(b"d", stat.S_IFDIR | 0o755).number), old.site.next_number
+        old.site.do(MakeNode(taken.root, b"below", below, stat.S_IFDIR | 0o755, 0, 0))
+        async with pulling(world):
+            await trio.sleep(1)
+            world.part(old.site.region, new.site.region)
+            await new.metadata.perform(replace(taken, home=new.site.region, epoch=2))
+            await trio.sleep(1)
+            assert region_rows.realms(third.site.state)[taken.id].home == new.site.region
+            for stray in (taken, _realm_of(old, below)):
+                assert not await old.change(MakeNode(stray.root, b"f", old.site.next_number, stat.S_IFREG, 0, 0))
+            assert await old.make(b"beside") == is_up_to_date
+            assert third.site.find(b"beside") is not None
 
 
 async def _lose_the_home(world: World, home: Region, others: tuple[Site, Site], acknowledged: str) -> None:
