@@ -23,6 +23,7 @@ from dwd.placement.health import BrickHealth, Health, Verdict, against, peer_med
 from dwd.placement.rendezvous import Candidate
 from dwd.ports import Brick, BrickSpace
 from dwd.services.bricks.conditions import BrickCondition, Condition
+from dwd.services.bricks.in_service import InService
 from dwd.services.bricks.standpoint import Standpoint
 from dwd.services.timing.allowance import allowing
 from dwd.services.timing.beats import until_next_beat
@@ -65,6 +66,7 @@ class Bricks:
     def __init__(self, level: Level = Level.BRICK, here: NodeId = FIRST_NODE) -> None:
         """`level`: of the failure domains that the shards of a segment are spread over; `here`: this node."""
         self.level = self._wanted_level = level  # `level` is what they are kept apart by now
+        self.in_service = InService(level, ())
         self._here = here
         self._places: dict[BrickId, _Place] = {}
         self._online: dict[BrickId, Brick] = {}
@@ -77,7 +79,7 @@ class Bricks:
         self.changed = trio.Event()  # replaced whenever the set, a record or a condition changes
 
     def spread_over(self, level: Level) -> None:
-        """From now on shards of a segment are kept apart at this level; by node, while there is one domain of it."""
+        """From now on shards of a segment are kept apart at this level; by node, while just one such takes any."""
         self._wanted_level = level
         self._announce()
 
@@ -415,8 +417,9 @@ class Bricks:
             self._online.pop(number, None)
 
     def _announce(self) -> None:
-        serving = (place.record.domain for place in self._places.values() if place.record.standing.takes_new)
-        self.level = level_to_spread_over(self._wanted_level, serving)
+        self.in_service = InService(self._wanted_level, self.records().values())
+        taking = (place.record.domain for place in self._places.values() if _takes_new(place))
+        self.level = level_to_spread_over(self._wanted_level, taking)
         self.changed.set()
         self.changed = trio.Event()
 

@@ -158,5 +158,5 @@ class SpaceKeeper:
         if self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
             self._available = 0
         elif takers:
-            fitting = Chooser(takers).fitting(self._protection)
+            fitting = Chooser(takers).fitting(self._bricks.in_service.cap(self._protection))
             self._available = capacity([rooms[taker.brick] for taker in takers], fitting).free

@@ -144,7 +144,7 @@ class SegmentWriter:
             ]
             chooser = Chooser(candidates)
             if chooser.bricks > due:
-                protection = chooser.fitting(wanted)
+                protection = chooser.fitting(self._bricks.in_service.cap(wanted))
                 chosen = chooser.place(segment, protection)
                 return _Placement(protection, chosen, frozenset(avoided), within_reserve)
             if chooser.bricks > (0 if within_reserve else margin):

@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import BrickId, SegmentId
@@ -297,7 +298,8 @@ class Healer:
 
     async def _strengthen(self, diagnoses: list[Diagnosis]) -> None:
         """Write anew what is at a fallback and need not be any more."""
-        at_fallback = (Damaged(diagnosis.segment, frozenset()) for diagnosis in diagnoses)
+        cap = self._bricks.in_service.cap
+        at_fallback = (Damaged(replace(d.segment, wanted=cap(d.segment.meant)), frozenset()) for d in diagnoses)
         plan = plan_repairs(at_fallback, candidates(self._bricks, within_reserve=False), len(diagnoses))
         self._tally.too_few_bricks += len(diagnoses) - len(plan.reencodings)
         for reencoding in plan.reencodings:

@@ -6,7 +6,7 @@ written anew unless it survives more losses afterwards, and never into the last 
 
 from dwd.model.protection import Protection
 from dwd.placement.capacity import NEARLY_FULL, capacity
-from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.placement.rendezvous import Chooser
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.segments.diagnosis import Diagnosis
 
@@ -16,8 +16,7 @@ class Narrowing:
 
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
-        serving = (record for record in bricks.records().values() if record.standing.takes_new)
-        self._in_service = Chooser(Candidate(one.id, one.weight, bricks.domain(one.id)) for one in serving)
+        self._in_service = bricks.in_service
         self._takers = Chooser(bricks.writable())
 
     def helps(self, diagnosis: Diagnosis, stored_bytes: int) -> bool:
@@ -25,7 +24,7 @@ class Narrowing:
         segment = diagnosis.segment
         if diagnosis.away or not self._takers.bricks or self._in_service.holds(segment.protection):
             return False
-        mode = self._takers.fitting(segment.meant)
+        mode = self._takers.fitting(self._in_service.cap(segment.meant))
         is_safer = mode.m > diagnosis.margin - len(diagnosis.leaving) and mode.m >= diagnosis.margin
         return is_safer and self._has_room(mode, stored_bytes)
 

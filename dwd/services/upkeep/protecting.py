@@ -140,7 +140,7 @@ class Protecting:
         """What is written gets at this moment; the wanted one if nothing can be written."""
         bricks = self.register.bricks
         chooser = Chooser(bricks.writable())
-        return chooser.fitting(wanted) if chooser.bricks > bricks.margin_due(wanted) else wanted
+        return chooser.fitting(bricks.in_service.cap(wanted)) if chooser.bricks > bricks.margin_due(wanted) else wanted
 
     def conversions(self) -> tuple[ConversionProgress, ...]:
         """All that are not done."""
@@ -182,7 +182,8 @@ class Protecting:
         if mode.strip().lower() in _INHERIT_WORDS:
             return None
         wanted = parse_protection(mode)
-        bricks, domains = self.register.domains(Level.BRICK), self.register.domains(self.register.bricks.level)
+        level = self.register.bricks.in_service.level
+        bricks, domains = self.register.domains(Level.BRICK), self.register.domains(level)
         check_fits(wanted, bricks, domains if domains > 1 else None)
         return wanted
 
