@@ -28,6 +28,7 @@ def test_two_nodes_and_a_witness(clusters: Callable[[], Cluster]) -> None:
     _is_no_full_node(cluster, witness)
     before = os.urandom(_LARGE_BYTES)
     durably(first.mount() / "before", before)
+    _spreads_what_was_written_alone(first, second)
     wait_until(lambda: all(_may_stop(witness, machine) for machine in cluster.machines), "any one may stop")
     assert not _may_stop(witness, first, witness)
     wait_until(lambda: first.path.is_dir() and first.values()["leases.held"], "leases are granted beside a witness")
@@ -61,6 +62,18 @@ def _is_no_full_node(cluster: Cluster, witness: Machine) -> None:
     assert mounted.returncode
     assert "is a witness, and takes no mounts" in mounted.stderr
     wait_until(lambda: not witness.health_codes(), "the witness finds nothing wrong")
+
+
+def _spreads_what_was_written_alone(first: Machine, second: Machine) -> None:
+    def nodes_with_copies() -> set[int]:
+        segments = first.ask("where", "/alone")["segments"]
+        return {len({brick // 1000 for brick in one["bricks"]}) for one in segments}
+
+    second.kill()
+    durably(first.path / "alone", os.urandom(_LARGE_BYTES))
+    assert nodes_with_copies() == {1}
+    second.serve()
+    wait_until(lambda: nodes_with_copies() == {2}, "both nodes have a copy", 60)
 
 
 def _follows_a_new_authority(by: Machine, witness: Machine) -> None:

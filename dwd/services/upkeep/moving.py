@@ -3,12 +3,14 @@
 Rules: a walk over the segments, some at a time, each planned over what the bricks hold by then; so memory does not grow
 with what is to be moved, and a standing or weight that changes is heeded at the next step. Nothing is remembered over
 a restart: the records say what is still to be done. Shards of bricks that are lost or ejected are the healer's; a brick
-that comes back after the healer gave it up is empty, as a new one is, and a balance begins by itself.
+that comes back after the healer gave it up is empty, as a new one is, and a balance begins by itself. What was
+written while a failure domain was away lies too close together, and no record says so: every turn looks for it.
 """
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
+from math import inf
 from types import MappingProxyType
 from typing import Final
 
@@ -20,6 +22,7 @@ from dwd.model.segment import Segment
 from dwd.model.topology import Standing
 from dwd.placement.balance import Move, plan_balance, plan_drain, plan_spread
 from dwd.placement.holdings import Holdings, holdings, shard_bytes
+from dwd.placement.rendezvous import Chooser
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.diagnosis import candidates
 from dwd.services.segments.rebuild_batch import Rebuild
@@ -33,6 +36,7 @@ _CHUNK: Final = 64  # segments looked at before others get their turn
 _AT_ONCE: Final = 2  # batches of segments moved at a time: nothing is in danger
 _RETRY_S: Final = 60.0  # after a brick failed or was full
 _PERIOD_S: Final = 600.0
+_IN_FLIGHT_S: Final = 30.0  # after a brick's return: all nodes have seen it, and what they began before is recorded
 _BALANCE_WALKS_MAX: Final = 3  # what they leave is not worth another
 
 
@@ -47,7 +51,7 @@ class MovingStatus:
 
 
 class Mover:
-    """One task: drains first, then a balance if somebody asked for one. Others watch the bricks and their records."""
+    """One task: drains, spreads, and balances if somebody asked for it. Others watch the bricks and their records."""
 
     def __init__(
         self, metadata: Metadata, segments: Segments, rehousing: Rehousing, *, grace_s: float = GRACE_S
@@ -85,10 +89,13 @@ class Mover:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._fill_returned)
             nursery.start_soon(self._follow_records)
+            nursery.start_soon(self._follow_takers)
             while True:
                 self._woken = trio.Event()
                 self._failed = False
                 await self.drain()
+                if not self._balance_wanted:  # a balance begins with it
+                    await self._spread()
                 while self._balance_wanted:
                     self._balance_wanted = False
                     await self.rebalance()
@@ -120,6 +127,21 @@ class Mover:
                 self.balance()
             if any(was.standing is not now.standing for was, now in both):
                 self.wake()
+
+    async def _follow_takers(self) -> None:
+        """Take a turn when a brick takes shards again, however short its absence was, and another a little later."""
+        again = inf
+        while True:
+            before = self._takers()
+            with trio.move_on_at(again) as waiting:
+                await self._bricks.changed.wait()
+            is_back = bool(self._takers() - before)
+            if is_back or waiting.cancelled_caught:
+                again = trio.current_time() + _IN_FLIGHT_S if is_back else inf
+                self.wake()
+
+    def _takers(self) -> set[BrickId]:
+        return {one.brick for one in self._bricks.writable(within_reserve=True)}
 
     def _chunks(self) -> Iterator[list[Segment]]:
         found = self._metadata.state.segments(b"S")
@@ -169,6 +191,9 @@ class Mover:
         self._balance_left = 0
 
     async def _spread(self) -> None:
+        takers = Chooser(self._bricks.writable(within_reserve=True))
+        if takers.domains in {1, takers.bricks}:
+            return  # nothing would be moved: a volume on one node is spared the walk
         leisure = Leisure()
         for chunk in self._chunks():
             moves = plan_spread(chunk, candidates(self._bricks, within_reserve=True))
