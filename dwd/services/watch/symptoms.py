@@ -64,12 +64,13 @@ def mode_symptoms(wanted: str, now: str, full: Sequence[BrickId]) -> Iterator[Sy
 def domain_symptoms(protection: Protection, level: Level, domains: int) -> Iterator[Symptom]:
     """The loss of one domain of a level is to be survived, and would not be.
 
-    Where there are several, shards are spread over them, and a weaker mode makes up for too few: that is a fallback.
+    Where there are several but too few, a weaker mode makes up for it in what is written, and not in what was stored.
     """
-    if protection.m and domains == 1:
+    if protection.m and 0 < domains < protection.least_domains:
+        what, there = ("", "is 1") if domains == 1 else (f" by what is stored as {protection.name}", f"are {domains}")
         text = (
-            f"the loss of a {level} is to be survived, and would not be: "
-            f"{protection.name} needs {protection.least_domains} {level}s, and there is 1; add some, or ask for less"
+            f"the loss of a {level} is to be survived, and would not be{what}: {protection.name} needs "
+            f"{protection.least_domains} {level}s, and there {there}; add some, or ask for less"
         )
         yield Symptom(health.FEW_DOMAINS, "volume", text)
 

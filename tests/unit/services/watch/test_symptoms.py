@@ -64,8 +64,10 @@ def test_each_state_has_its_remedy() -> None:
     assert _text(state="online", standing="ejected").endswith("`dwd brick replace 2 FOLDER`")
 
 
-@pytest.mark.parametrize(("domains", "said"), [(1, "4+2 needs 3 racks, and there is 1"), (2, None), (3, None)])
+@pytest.mark.parametrize(
+    ("domains", "said"), [(1, "4+2 needs 3 racks, and there is 1"), (2, "3 racks, and there are 2"), (3, None)]
+)
 def test_a_rack_whose_loss_would_not_be_survived(domains: int, said: str | None) -> None:
-    """What is missing is named; over two racks a weaker mode is written, which is another symptom."""
+    """What is missing is named; over two racks a weaker mode is written, but what was stored before stays 4+2."""
     texts = [symptom.text for symptom in domain_symptoms(Protection(4, 2), Level.RACK, domains)]
     assert [said in text for text in texts] == [True] if said else not texts
