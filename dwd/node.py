@@ -18,6 +18,7 @@ from dwd.adapters.data_folder import DataFolder
 from dwd.adapters.diverged_file import check_not_diverged, mark_diverged
 from dwd.adapters.metadata_opening import OpenMetadata, open_metadata
 from dwd.adapters.metadata_search import Found, find_volume
+from dwd.adapters.program_words import rows_fingerprint
 from dwd.adapters.reach_file import ReachFile
 from dwd.adapters.snapshot_files import SnapshotFiles
 from dwd.adapters.sqlite_store import SqliteStore
@@ -120,7 +121,7 @@ async def _build(
     state = State(store)
     shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
     reach = ReachFile(folder.reach)
-    others, version = peering.others, program_version()
+    others, version = peering.others, f"{program_version()} {rows_fingerprint()}"
     replicas = Replicas(others, others, BootClock(), shelf, options.snapshot_policy, reach=reach, version=version)
     consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
     consensus.hashes.mark = partial(mark_diverged, folder.path)

@@ -7,10 +7,13 @@ import sysconfig
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from xxhash import xxh3_64_hexdigest
+
 import dwd
 from dwd.wire.redaction import words
 
 _MOUNTS = "dwfs"  # the mounts' package beside this one: its logs are in the same folder
+_WRITE_ROWS = ("model", "namespace")
 
 
 def program_words() -> frozenset[str]:
@@ -26,6 +29,13 @@ def program_places() -> Mapping[str, str]:
     paths = sysconfig.get_paths()
     places = {paths["stdlib"]: "<python>", paths["purelib"]: "<packages>", paths["platlib"]: "<packages>"}
     return places | {str(package): f"<{package.name}>" for package in _packages()}
+
+
+def rows_fingerprint() -> str:
+    """Of the sources that decide the bytes of rows: they change between two versions of the program, too."""
+    ours = next(_packages())
+    sources = sorted(path for package in _WRITE_ROWS for path in (ours / package).rglob("*.py"))
+    return xxh3_64_hexdigest(b"\0".join(path.read_bytes() for path in sources))
 
 
 def _packages() -> Iterator[Path]:

@@ -30,7 +30,7 @@ class Replicas:
     tick_s: float = TICK_S
     hash_entries: int = 4096  # of the log: how often replicas compare what they made of it
     reach: ReachKeeper = attrs.field(factory=lambda: NowhereElse())  # noqa: PLW0108 - it stands below
-    version: str = ""  # of the program: only replicas of one compare their rows
+    version: str = ""  # of the program, and of its sources that write rows: only replicas of one compare their rows
 
 
 class Nobody:
