@@ -74,7 +74,7 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
 
 
 def _perform(state: State, command: Command) -> Outcome:
-    writes = state.writes
+    writes, clock = state.writes, state.volume.clock
     try:
         if state.volume.region:
             done = shipping.perform(state, command.operation, _dispatch)
@@ -82,9 +82,12 @@ def _perform(state: State, command: Command) -> Outcome:
             done = _dispatch(state, command.operation)
     except NamespaceRefusal as refusal:
         invariant(state.writes == writes, "N6", command)
+        state.volume.clock = clock
         return Refused(refusal.number)
     if state.writes != writes or isinstance(command.operation, commands.OpenEpoch | commands.SetVolumeReadLevel):
         state.put_volume()
+    else:
+        state.volume.clock = clock  # as the store has it: a replica that starts anew must go on with the same
     return done
 
 

@@ -369,3 +369,13 @@ def test_everybody_may_change_an_active_active_realm(pair: tuple[Site, Site]) ->
     ship(one, two)
     assert record(two, ROOT_REALM).mode is RealmMode.ACTIVE_ACTIVE
     assert may_change(two.state, Unlink(ROOT, b"f")) is None
+
+
+@pytest.mark.parametrize("operation", [Unlink(ROOT, b"none"), StoreData(None, ())])
+def test_what_writes_nothing_leaves_the_clock(operation: Unlink | StoreData) -> None:
+    """Refused or void: a replica that starts anew has what the store has, and must write the same rows."""
+    site = found()
+    site.outcome(operation)
+    running = site.state.volume
+    site.restart()
+    assert site.state.volume == running
