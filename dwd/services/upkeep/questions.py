@@ -198,19 +198,24 @@ class Questions:
 
     def _fate_of_metadata(self, names: Collection[str]) -> Fate | None:
         """They are lost with nodes, not with bricks: each data folder has them."""
-        spare = self.spare_voters({one.node for one in self.register.present() if f"{_NODE}{one.node}" in names})
+        spare = self.spare_voters({node for name, node in self._nodes().items() if name in names})
         return None if spare is None else fate_at(spare)
+
+    def _nodes(self) -> dict[str, NodeId]:
+        """By what they are called here. A witness has no bricks, and a node that is in no cluster has no record."""
+        members = (one.id for one in self.register.metadata.state.nodes() if one.is_present)
+        return {f"{_NODE}{node}": node for node in (*members, *(one.node for one in self.register.present()))}
 
     def _named(self, names: Collection[str]) -> set[BrickId]:
         """The bricks that were said: by id, or all of a node."""
+        if not names:
+            raise Refusal("name at least one brick")
         lost: set[BrickId] = set()
         for name in names:
             named = {one.id for one in self.register.present() if name in {str(one.id), f"{_NODE}{one.node}"}}
-            if not named:
+            if not named and name not in self._nodes():
                 raise UnknownBrick(f"{name!r} is no brick and no node: give ids of bricks, or {_NODE}N")
             lost |= named
-        if not lost:
-            raise Refusal("name at least one brick")
         return lost
 
 

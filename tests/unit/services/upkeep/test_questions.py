@@ -6,13 +6,15 @@ from pathlib import Path
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from dwd.codec.budget import Budget
+from dwd.model.cluster import NodeStanding
 from dwd.model.errors import NamespaceRefusal, Refusal, UnknownBrick
-from dwd.model.ids import ROOT, ShardIndex
+from dwd.model.ids import ROOT, NodeId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
-from dwd.namespace.commands import FileData, Link, SetPolicy, StoreData, Unlink
+from dwd.namespace.commands import FileData, Link, PutNode, SetPolicy, StoreData, Unlink
 from dwd.wire.reports_bricks import ExposureRow
 from dwd.wire.reports_protection import WhatIfReport, WhereReport
 from dwd.wire.verbs_protection import WhatIfLoseRequest, WhereRequest
@@ -168,6 +170,21 @@ async def test_the_metadata_have_the_margin_of_the_voters(
     (row,) = found.exposed
     assert (row.fate, row.files, row.bytes) == ((fate, 2, LENGTH + 3) if spare < 0 else (fate, 1, 3))
     assert ("too few voters" in found.warning, found.seconds is None) == (spare < 0, spare < 0)
+
+
+async def test_a_witness_can_be_lost(office: Office) -> None:
+    """It has no bricks, and a vote; one that was removed has neither."""
+    await office.plant.fill(1)
+    first = PutNode(NodeId(1), "one", "10.0.0.1:7420", "eu", "z", "r", NodeStanding.ACTIVE, witness=False)
+    office.plant.do(first)
+    record = office.plant.state.find_node(NodeId(1))
+    assert record is not None
+    office.plant.state.put_node(replace(record, id=NodeId(3), name="three", witness=True))
+    office.plant.state.put_node(replace(record, id=NodeId(4), name="four", standing=NodeStanding.REMOVED))
+    found = await what_if(office, "node:3")
+    assert (found.lost, "too few voters" in found.warning) == ((), True)
+    with pytest.raises(UnknownBrick):
+        await what_if(office, "node:4")
 
 
 def on_disk_of(office: Office, brick: int) -> int:
