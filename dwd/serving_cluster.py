@@ -168,13 +168,14 @@ def passed_on(services: ClusterServices, led: Led) -> Served:
     """Nobody leads while the lead is on its way to another node: it is waited for."""
 
     async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
-        deadline = trio.current_time() + _LEAD_S_MAX
+        deadline, last = trio.current_time() + _LEAD_S_MAX, ""
         while True:
             changed = services.group.changed
             try:
                 return await answered_by_leader(services, led, arguments)
-            except NotLeader:
+            except NotLeader as refusal:
                 if trio.current_time() >= deadline:
+                    last = str(refusal)  # it may be that of a leader of an older program, which does not know the verb
                     break
             with trio.move_on_at(deadline):
                 await changed.wait()
@@ -182,7 +183,7 @@ def passed_on(services: ClusterServices, led: Led) -> Served:
             return await led.perform(arguments)  # what this node knows is all that is known
         raise NotLeader(
             f"no node of the cluster has led for {_LEAD_S_MAX:.0f} s, as far as node {services.group.node_id} knows: "
-            "see `dwd node ls` which nodes are away"
+            f"see `dwd node ls` which nodes are away (the last answer was: {last})"
         )
 
     return Served(led.verb, perform)
