@@ -293,7 +293,7 @@ def test_damaged_log(volume: Volume) -> None:
     raw = bytearray(log.read_bytes())
     end = len(bytes(raw).rstrip(b"\0"))
     assert end > 10_000
-    flipped = next(place for place in range(end // 3, end) if raw[place])  # zeros fill up a block, and say nothing
+    flipped = next(place for place in range(end // 3, end) if raw[place] not in b"\0\xa5")  # those are padding
     raw[flipped] ^= 0x40
     log.write_bytes(raw)
     done = _mount(volume)
