@@ -116,20 +116,23 @@ def note_overtaking(state: State, command: Command, outcome: Outcome) -> None:
     Not on what another has written, cut, removed or replaced; nor on what it has itself changed in vain, for what it
     wrote afterwards counted on that. A lease that stood until then is recalled, so that this ends.
     """
-    leases, is_own = table(state), outcome == FENCED and command.stamp != 0
+    leases = table(state)
     if not leases.by_id:
         return
+    is_own = command.stamp != 0 and outcome == FENCED
     for number in touched(state, command.operation) if is_own else _written(state, command.operation, outcome):
         for one in leases.covering(number):
-            is_holder = one.session == command.session
-            is_lost = is_holder and one.writes if is_own else not is_holder and one.standing is LeaseStanding.REVOKED
+            is_lost = _is_lost(one, command.session, is_own=is_own)
             if is_lost and not _is_overtaken([one], [number]) and _is_file(state, number):
-                _put(
-                    state,
-                    replace(
-                        one, overtaken=(*one.overtaken, number), standing=max(one.standing, LeaseStanding.RECALLED)
-                    ),
-                )
+                standing = max(one.standing, LeaseStanding.RECALLED)
+                _put(state, replace(one, overtaken=(*one.overtaken, number), standing=standing))
+
+
+def _is_lost(lease: LeaseRecord, session: SessionId, *, is_own: bool) -> bool:
+    """Whether a lease has to remember a session's change: its holder's that was refused, or another's that happened."""
+    if is_own:
+        return lease.session == session and lease.writes
+    return lease.session != session and lease.standing is LeaseStanding.REVOKED
 
 
 def _written(state: State, operation: Operation, outcome: Outcome) -> Iterable[InodeNumber]:
