@@ -3,8 +3,8 @@
 A lease names inodes; that of a directory covers its entries, too. Nobody else changes what a read lease covers. Nobody
 else changes or reads what a write lease covers, and its holder may know more of it than the state. A lease is recalled
 for who waits, and then returned; or revoked when its holder is silent (Gray and Cheriton, "Leases", 1989). The changes
-that it had answered are refused then, and its bytes where another has written since: elsewhere they are late, and harm
-nobody. No time is kept here: who revokes has waited (services/files/recalling.py).
+that it had answered are refused then, and its bytes where they would go astray (note_overtaking); elsewhere they land
+late. No time is kept here: who revokes has waited (services/files/recalling.py).
 """
 
 import errno
@@ -210,7 +210,7 @@ def _take(state: State, op: TakeLease) -> Done:
 
 
 def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
-    """Nor is it while somebody waits for it, or while the one who asks is fenced from it."""
+    """Nor is it while somebody waits for it, or the one who asks is fenced from it or has enough leases on it."""
     covering = table(state).covering(number)
     own = [one for one in covering if one.session == state.session]
     if len(own) >= _OWN_MAX or any(one.standing is LeaseStanding.REVOKED for one in own):

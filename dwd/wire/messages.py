@@ -354,7 +354,7 @@ Reply: TypeAlias = Welcome | _OfQueries | Changed | Stored | Leased | Acknowledg
 
 
 class Recall(msgspec.Struct, frozen=True, array_like=True, tag=64):
-    """Another mount wants in: send what is dirty, cache nothing from now on, then say Recalled."""
+    """Another mount wants in: send what is dirty, cache only under leases from now on, then say Recalled."""
 
 
 class Orphaned(msgspec.Struct, frozen=True, array_like=True, tag=65):

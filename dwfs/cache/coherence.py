@@ -52,7 +52,7 @@ class Coherence:
         self._spells += 1
 
     def recall(self) -> None:
-        """Nothing is cached from now on."""
+        """Nothing is cached from now on, but under leases."""
         self.exclusive = False
 
     def expires(self) -> float:

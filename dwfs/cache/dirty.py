@@ -67,7 +67,7 @@ class DirtyFile:
     is_gone: bool = False  # it was removed, and nobody has it open
     protection: Protection | None = None  # as the daemon last told it: a segment holds bytes of one protection
     realm: RealmId = ROOT_REALM  # likewise
-    lease: LeaseId = NO_LEASE  # under which all of it was written
+    lease: LeaseId = NO_LEASE  # under which it became dirty; that may have ended since
 
     @property
     def end(self) -> int:

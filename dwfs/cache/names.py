@@ -1,6 +1,6 @@
 """What names lead to, as this mount knows it, and which names are free.
 
-While the volume is ours alone, a directory of which as many names are known as it has entries is known whole: every
+While nobody else may change it, a directory of which as many names are known as it has entries is known whole: every
 other name in it is free. So nothing has to be remembered of a directory but its names, and one that was shed makes its
 directory less than whole.
 

@@ -152,7 +152,7 @@ class Files:
         return len(data)
 
     async def flush(self, fh: int) -> None:
-        """A descriptor is closed: others must see its bytes; ours alone, they may wait."""
+        """A descriptor is closed: others must see its bytes; ours alone, or under a write lease, they may wait."""
         handle = self._handles.file(fh)
         if not (self._coherence.exclusive or self._is_leased(handle.number)):
             await self._flusher.flush_file(handle.number, durable=False)

@@ -1,15 +1,16 @@
 """Sends what is dirty: the one task that does it in the background, and those who wait for it.
 
 Sent: as soon as a whole segment waits, when the oldest bytes are FLUSH_AGE_S old, and when somebody
-needs it (fsync, close on a shared volume, umount, a full buffer). Whoever has to wait for a flight leaves it to a task
-of the one nursery here, so that it is not lost when he gives up; while the daemon is away it
+needs it (fsync, close on a shared volume without a lease, the end of a lease, umount, a full buffer). Whoever has to
+wait for a flight leaves it to a task here, so that it is not lost when he gives up; while the daemon is away it
 stays in the air, its bytes readable, and for a while when no brick takes anything. What the daemon refuses is dropped,
 and told to who has the file open.
 
 On a volume that is nearly full a write is sent before it returns (is_tight), so that who gets ENOSPC is who
 wrote too much: the room is an estimate, for metadata grows too.
 
-Bounds: BYTES_MAX dirty (writers wait, in order), FLIGHTS_MAX segments in the air (the next waits).
+Bounds: BYTES_MAX dirty (writers wait, in order), FLIGHTS_MAX segments in the air (the next waits); those of a lease
+that somebody waits for are bound by BYTES_MAX alone.
 """
 
 import errno
@@ -382,7 +383,7 @@ class Flusher:
         for cargo in flight.cargo:
             inode = stored.get(cargo.file.number)
             if inode is None or inode is not self._inodes.cache.get(inode.number):
-                continue  # it has changed since, or the volume is not ours alone
+                continue  # it has changed since, or it is not cached
             if cargo.ranges.covers(0, inode.size):
                 content = bytearray(inode.size)
                 cargo.ranges.overlay(content, 0)
