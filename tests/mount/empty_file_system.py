@@ -1,24 +1,38 @@
-"""The least that a file system of pyfuse3 can do: one directory, names and attributes in a dict, files of zeros.
+"""The least that a file system of pyfuse3 can do: names and attributes in dicts, no bytes kept, nothing checked.
 
-`python -m tests.mount.empty_file_system MOUNTPOINT` serves until it is unmounted. Nothing of ours is in it: a mount of
-dwfs is measured by it (test_hot_paths.py), whatever becomes of dwfs.
+`python -m tests.mount.empty_file_system MOUNTPOINT` serves until it is unmounted. It looks for the next request before
+it parks, as dwfs does (DESIGN §5), but nothing of ours is in it: a mount of dwfs is measured by it (test_hot_paths.py,
+scripts/bench_peers), whatever becomes of dwfs.
 """
 
 import errno
+import os
+import select
 import stat
+import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
 
 import pyfuse3
 import trio
-from pyfuse3 import EntryAttributes, FileHandleT, FileInfo, FileNameT, InodeT, RequestContext
+from pyfuse3 import EntryAttributes, FileHandleT, FileInfo, FileNameT, InodeT, ModeT, RequestContext
+
+from tests.mount.volume import ROOT, environment, run, wait_until
 
 _LIFETIME_S = 5  # as long as a mount that is alone lets the kernel keep what it knows
+_CONTENT = b"import \n" * (1 << 17)  # as much as the kernel asks for at once; a grep that finds nothing fails
+_SPIN_S = 60e-6
+_SLEEP_MS = 2
+_WAIT = "_wait_fuse_readable"
 
 
 def _entry(number: int, mode: int) -> EntryAttributes:
     entry = EntryAttributes()
-    entry.st_ino, entry.st_mode, entry.st_nlink, entry.st_blksize = InodeT(number), pyfuse3.ModeT(mode), 1, 4096
+    entry.st_ino, entry.st_mode, entry.st_nlink, entry.st_blksize = InodeT(number), ModeT(mode), 1, 4096
     entry.st_atime_ns = entry.st_mtime_ns = entry.st_ctime_ns = time.time_ns()
     entry.entry_timeout = entry.attr_timeout = _LIFETIME_S
     return entry
@@ -29,15 +43,24 @@ class Empty(pyfuse3.Operations):
 
     def __init__(self) -> None:
         super().__init__()
-        self._names: dict[bytes, int] = {}
-        self._entries = {int(pyfuse3.ROOT_INODE): _entry(pyfuse3.ROOT_INODE, stat.S_IFDIR | 0o755)}
-        self._last = int(pyfuse3.ROOT_INODE)
+        root = int(pyfuse3.ROOT_INODE)
+        self._entries = {root: _entry(root, stat.S_IFDIR | 0o755)}
+        self._names: dict[int, dict[bytes, int]] = {root: {}}  # by directory
+        self._targets: dict[int, FileNameT] = {}
+        self._listings: dict[int, list[tuple[bytes, EntryAttributes]]] = {}  # by handle
+        self._numbers = count(root + 1)
+
+    def _make(self, parent: int, name: bytes, mode: int) -> EntryAttributes:
+        number = self._names[parent][name] = next(self._numbers)
+        entry = self._entries[number] = _entry(number, mode)
+        return entry
 
     async def lookup(self, parent_inode: InodeT, name: FileNameT, ctx: RequestContext) -> EntryAttributes:
         """By name."""
-        if name not in self._names:
+        number = self._names[parent_inode].get(name)
+        if number is None:
             raise pyfuse3.FUSEError(errno.ENOENT)
-        return self._entries[self._names[name]]
+        return self._entries[number]
 
     async def getattr(self, inode: InodeT, ctx: RequestContext) -> EntryAttributes:
         """As they are."""
@@ -58,21 +81,37 @@ class Empty(pyfuse3.Operations):
         return entry
 
     async def create(
-        self, parent_inode: InodeT, name: FileNameT, mode: pyfuse3.ModeT, flags: pyfuse3.FlagT, ctx: RequestContext
+        self, parent_inode: InodeT, name: FileNameT, mode: ModeT, flags: pyfuse3.FlagT, ctx: RequestContext
     ) -> tuple[FileInfo, EntryAttributes]:
         """A new file."""
-        self._last += 1
-        self._names[name] = self._last
-        entry = self._entries[self._last] = _entry(self._last, mode)
-        return FileInfo(fh=FileHandleT(self._last)), entry
+        entry = self._make(parent_inode, name, mode)
+        return FileInfo(fh=FileHandleT(entry.st_ino)), entry
+
+    async def mkdir(self, parent_inode: InodeT, name: FileNameT, mode: ModeT, ctx: RequestContext) -> EntryAttributes:
+        """A new directory."""
+        entry = self._make(parent_inode, name, stat.S_IFDIR | mode)
+        self._names[entry.st_ino] = {}
+        return entry
+
+    async def symlink(
+        self, parent_inode: InodeT, name: FileNameT, target: FileNameT, ctx: RequestContext
+    ) -> EntryAttributes:
+        """A new link."""
+        entry = self._make(parent_inode, name, stat.S_IFLNK | 0o777)
+        self._targets[entry.st_ino] = target
+        return entry
+
+    async def readlink(self, inode: InodeT, ctx: RequestContext) -> FileNameT:
+        """As it was made."""
+        return self._targets[inode]
 
     async def open(self, inode: InodeT, flags: pyfuse3.FlagT, ctx: RequestContext) -> FileInfo:
         """The handle is the inode."""
         return FileInfo(fh=FileHandleT(inode))
 
     async def read(self, fh: FileHandleT, off: int, size: int) -> bytes:
-        """Zeros."""
-        return bytes(min(size, max(0, self._entries[fh].st_size - off)))
+        """The same, wherever."""
+        return _CONTENT[: min(size, max(0, self._entries[fh].st_size - off))]
 
     async def write(self, fh: FileHandleT, off: int, buf: bytes) -> int:
         """Only how many."""
@@ -94,31 +133,73 @@ class Empty(pyfuse3.Operations):
         flags: pyfuse3.FlagT,
         ctx: RequestContext,
     ) -> None:
-        """There is one directory."""
-        self._names[name_new] = self._names.pop(name_old)
+        """Whatever had the name is forgotten."""
+        self._names[parent_inode_new][name_new] = self._names[parent_inode_old].pop(name_old)
 
     async def unlink(self, parent_inode: InodeT, name: FileNameT, ctx: RequestContext) -> None:
-        """And the file is gone."""
-        del self._entries[self._names.pop(name)]
+        """The name only: the file may be open."""
+        del self._names[parent_inode][name]
+
+    async def rmdir(self, parent_inode: InodeT, name: FileNameT, ctx: RequestContext) -> None:
+        """Empty or not."""
+        del self._names[parent_inode][name]
 
     async def opendir(self, inode: InodeT, ctx: RequestContext) -> FileHandleT:
-        """The handle is the inode."""
-        return FileHandleT(inode)
+        """A listing is of this moment."""
+        fh = next(self._numbers)
+        self._listings[fh] = [(name, self._entries[number]) for name, number in self._names[inode].items()]
+        return FileHandleT(fh)
 
     async def readdir(self, fh: FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """In the order in which they came."""
-        for place, (name, number) in enumerate(list(self._names.items())[start_id:], start_id + 1):
-            if not pyfuse3.readdir_reply(token, FileNameT(name), self._entries[number], place):
+        listing = self._listings[fh]
+        for place in range(start_id, len(listing)):
+            name, entry = listing[place]
+            if not pyfuse3.readdir_reply(token, FileNameT(name), entry, place + 1):
                 return
 
     async def releasedir(self, fh: FileHandleT) -> None:
-        """Nothing is to be done."""
+        """Its listing goes."""
+        del self._listings[fh]
+
+
+def _look_before_parking() -> None:
+    park = getattr(pyfuse3, _WAIT)
+    kernel = select.poll()
+    with os.scandir("/proc/self/fd") as descriptors:
+        kernel.register(next(int(fd.name) for fd in descriptors if os.readlink(fd) == "/dev/fuse"), select.POLLIN)
+
+    async def wait() -> bool:
+        end = time.perf_counter() + _SPIN_S
+        while time.perf_counter() < end:
+            if kernel.poll(0):
+                return True
+        return bool(kernel.poll(_SLEEP_MS) or await park())
+
+    setattr(pyfuse3, _WAIT, wait)
+
+
+async def _serve() -> None:
+    await pyfuse3.main(min_tasks=1, max_tasks=1)
+
+
+@contextmanager
+def mounted_empty(mountpoint: Path) -> Iterator[Path]:
+    """Served by a process of its own, at a folder that is made."""
+    mountpoint.mkdir()
+    with subprocess.Popen([sys.executable, "-m", __name__, mountpoint], cwd=ROOT, env=environment()) as process:
+        wait_until(lambda: os.path.ismount(mountpoint) or process.poll() is not None, "it is mounted", 20)
+        try:
+            yield mountpoint
+        finally:
+            run("fusermount3", "-u", mountpoint)
 
 
 def main() -> None:
     """Serve."""
     pyfuse3.init(Empty(), sys.argv[1], {*pyfuse3.default_options, "fsname=empty"})
-    trio.run(pyfuse3.main)
+    _look_before_parking()
+    trio.run(_serve)
     pyfuse3.close()
 
 

@@ -7,8 +7,6 @@ cent.
 """
 
 import os
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,7 +14,8 @@ from typing import Final
 
 import pytest
 
-from tests.mount.volume import ROOT, Volume, environment, run, wait_until
+from tests.mount.empty_file_system import mounted_empty
+from tests.mount.volume import Volume
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -72,13 +71,8 @@ def _round(folder: Path, best: dict[str, float]) -> None:
 @pytest.fixture(name="empty")
 def mount_empty(tmp_path: Path) -> Iterator[Path]:
     """The file system that dwfs is measured by."""
-    mountpoint = tmp_path / "empty"
-    mountpoint.mkdir()
-    command = [sys.executable, "-m", "tests.mount.empty_file_system", str(mountpoint)]
-    with subprocess.Popen(command, cwd=ROOT, env=environment()) as process:
-        wait_until(lambda: os.path.ismount(mountpoint) or process.poll() is not None, "it is mounted", 20)
+    with mounted_empty(tmp_path / "empty") as mountpoint:
         yield mountpoint
-        run("fusermount3", "-u", mountpoint)
 
 
 def test_no_hot_path_is_several_times_slower(volume: Volume, empty: Path) -> None:
