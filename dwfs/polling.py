@@ -45,6 +45,8 @@ class RequestWait:
 
     async def wait(self) -> bool:
         """True when a request can be read, False when the loop is to end."""
+        if self._called and not self._is_attended and self._is_there():
+            return True
         while self._is_attended:
             await self._stand_by()
         self._is_attended = True
@@ -58,6 +60,14 @@ class RequestWait:
             if not self._called and self._standing_by:
                 self._called += 1
                 self._standing_by.pop().set()
+
+    def _is_there(self) -> bool:
+        """Whether the next request came while the last was answered, as it does where its program has our core."""
+        if self._watch.look() is not KERNEL:
+            return False
+        now = time.perf_counter()
+        self._policy.hit(now)
+        return now < self._checkpoint_at
 
     async def _stand_by(self) -> None:
         call = trio.Event()

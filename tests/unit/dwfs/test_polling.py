@@ -186,6 +186,7 @@ async def _gaps_beside_requests(other_task: Callable[[list[float]], Awaitable[No
     requests = 0
     async with trio.open_nursery() as nursery:
         nursery.start_soon(other_task, gaps)
+        nursery.start_soon(waiting.wait)  # it stands by, as in a mount
         end = time.process_time() + _STREAM_S
         while time.process_time() < end:
             assert await waiting.wait()
