@@ -44,9 +44,10 @@ class Orphans:
         """Release what is free, until cancelled."""
         while True:
             await self._wake.wait()
-            self._wake = trio.Event()
             await trio.sleep(_PAUSE_S)
-            while self._references.free_count():
+            self._wake = trio.Event()
+            # What is freed meanwhile waits for the next pause: else each few files of a tree cost a call and a command.
+            for _ in range(0, self._references.free_count(), _BATCH_MAX):
                 await self._release(self._references.take_free(_BATCH_MAX))
 
     def add(self, numbers: Iterable[InodeNumber]) -> None:

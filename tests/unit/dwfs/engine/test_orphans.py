@@ -1,11 +1,13 @@
 """Files without a name: alive while somebody holds them, released when nobody does, once and in batches."""
 
+from unittest.mock import patch
+
 import trio
 from trio.testing import MockClock
 
 from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT
-from dwd.wire.messages import Release
+from dwd.wire.messages import Release, Reply, Request
 from tests.unit.dwfs.engine.conftest import World
 
 
@@ -75,6 +77,27 @@ async def test_many_are_released_together(world: World, autojump_clock: MockCloc
     assert 1 <= world.client.asked_for(Release) <= 301
     released = [request.numbers for request in world.client.asked if isinstance(request, Release)]
     assert len({number for numbers in released for number in numbers}) == sum(map(len, released)) == 300
+
+
+async def test_what_is_freed_during_a_release_waits_for_others(world: World, autojump_clock: MockClock) -> None:
+    """A tree is removed, a file each millisecond, and the daemon takes five for a call."""
+    answer = world.client.call
+
+    async def slowly(request: Request) -> Reply:
+        await trio.sleep(0.005)
+        return await answer(request)
+
+    numbers = [(await world.make(b"%d" % number)).number for number in range(200)]
+    for number in range(len(numbers)):
+        await world.namespace.unlink(ROOT, b"%d" % number)
+    with patch.object(world.client, "call", slowly):
+        for number in numbers:
+            world.orphans.forgotten([(number, 1)])
+            await trio.sleep(0.001)
+        await trio.sleep(1)
+    assert world.listener.holding() == ()
+    assert world.client.volume.state.find_inode(numbers[-1]) is None
+    assert world.client.asked_for(Release) <= 5
 
 
 async def test_a_release_is_tried_until_it_works(world: World, autojump_clock: MockClock) -> None:
