@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Sequence
 from time import monotonic
 
-import attrs
+import msgspec
 import trio
 
 from dwd.codec.frame import encode_header
@@ -20,8 +20,7 @@ from dwfs.lately import LATELY
 from dwfs.silence import Silence
 
 
-@attrs.define(eq=False)
-class Call:
+class Call(msgspec.Struct, eq=False):
     """A request without an answer yet."""
 
     correlation: int
@@ -33,7 +32,7 @@ class Call:
     task: trio.lowlevel.Task | None = None
     heard: "Callable[[Call], None] | None" = None  # called with it when it is over
     reply: Reply | None = None
-    payload: memoryview = attrs.field(factory=lambda: memoryview(b""))
+    payload: memoryview = memoryview(b"")
     failure: DwError | None = None
 
     @property

@@ -9,7 +9,7 @@ ends with a descriptor that was handed down does not listen.
 import os
 from typing import Final, TypeVar
 
-import attrs
+import msgspec
 
 from dwd.model.ids import InodeNumber
 from dwfs.cache.inodes import Asked
@@ -22,8 +22,7 @@ _DURABLE_FLAGS: Final = os.O_SYNC | os.O_DSYNC
 _UNTOLD_MAX: Final = 10_000  # files that nobody has open; the oldest are forgotten
 
 
-@attrs.define(eq=False)
-class FileHandle:
+class FileHandle(msgspec.Struct, eq=False):
     """One open file."""
 
     number: InodeNumber
@@ -39,8 +38,7 @@ class FileHandle:
     atime_due: bool = True  # the next read looks whether the access time changes
 
 
-@attrs.define(eq=False)
-class DirectoryHandle:
+class DirectoryHandle(msgspec.Struct, eq=False):
     """One open directory, the page of it that was read last, and the next, asked for already."""
 
     number: InodeNumber
@@ -52,8 +50,7 @@ class DirectoryHandle:
     listing: Listing | None = None  # of a large one: what it takes
 
 
-@attrs.define(eq=False)
-class _OpenFile:
+class _OpenFile(msgspec.Struct, eq=False):
     """What all handles of one file share."""
 
     handles: int = 0

@@ -9,6 +9,7 @@ import os
 import stat
 from collections.abc import Sequence
 from functools import partial
+from operator import attrgetter
 from typing import Final, cast
 
 import pyfuse3
@@ -30,7 +31,7 @@ from dwfs.errno_map import answering
 from dwfs.metering import Traffic
 
 _BLOCK_BYTES: Final = 4 * KIB  # of statfs
-_FIELDS: Final = tuple(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime"))
+_FIELDS: Final = attrgetter(*(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime")))
 _PREFERRED_BYTES: Final = 512 * KIB  # st_blksize of a file: what cp reads and writes at a time
 _LISTED_BYTES: Final = 4 * KIB  # st_blksize of a directory: see _entry
 _ALL_PERMISSIONS: Final = 0o777  # a symbolic link has them all; a umask takes none but these
@@ -100,7 +101,7 @@ class Operations(pyfuse3.Operations):
     ) -> pyfuse3.EntryAttributes:
         """chmod, chown, truncate, utimens; with no field at all: who asks writes, or chowns to nobody else."""
         mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
-        if not any(getattr(fields, name) for name in _FIELDS):
+        if not any(_FIELDS(fields)):
             mode = await self._files.mode_without_privileges(InodeNumber(inode))
         only_times = (fields.update_atime or fields.update_mtime) and not fields.update_size
         if ctx.uid and not only_times and (mode is None or mode & stat.S_ISGID):

@@ -13,7 +13,7 @@ Bound: BYTES_MAX, what waits and what flies together; a writer who would exceed 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-import attrs
+import msgspec
 
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId
 from dwd.model.inode import Inode
@@ -30,8 +30,7 @@ _FILE_OVERHEAD_BYTES: Final = 1 * KIB  # and what a file's own objects do
 _JOINED_BYTES_MAX: Final = 64 * KIB  # smaller pieces are copied together: a gathering write takes 1,024 buffers
 
 
-@attrs.define(eq=False)
-class Cargo:
+class Cargo(msgspec.Struct, eq=False):
     """The part of a flight that belongs to one file."""
 
     file: "DirtyFile"
@@ -40,8 +39,7 @@ class Cargo:
     atime: int | None
 
 
-@attrs.define(eq=False)
-class Flight:
+class Flight(msgspec.Struct, eq=False):
     """One Store that is under way; `weight` is what it counts against BYTES_MAX."""
 
     cargo: list[Cargo]
@@ -50,14 +48,13 @@ class Flight:
     landed: bool = False
 
 
-@attrs.define(eq=False)
-class DirtyFile:
+class DirtyFile(msgspec.Struct, eq=False):
     """What one file has that is not stored. `since` is when its bytes became dirty; None when only times are late."""
 
     number: InodeNumber
-    waiting: Ranges = attrs.field(factory=Ranges)
-    flights: list[Flight] = attrs.field(factory=list)
-    flying: list[Ranges] = attrs.field(factory=list)
+    waiting: Ranges = msgspec.field(default_factory=Ranges)
+    flights: list[Flight] = msgspec.field(default_factory=list)
+    flying: list[Ranges] = msgspec.field(default_factory=list)
     since: float | None = None
     mtime: int | None = None  # newer than what the daemon knows, or on its way there
     atime: int | None = None

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-import attrs
+import msgspec
 
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
@@ -20,8 +20,7 @@ _SHED_PART: Final = 16  # of all that is cached goes at once: the first of a dic
 AHEAD: Final = 1 << 62  # no log is so long
 
 
-@attrs.frozen
-class Asked:
+class Asked(msgspec.Struct, frozen=True, gc=False):
     """When the daemon was asked: what had landed by then, how often all had been forgotten, what was changed here."""
 
     landings: int

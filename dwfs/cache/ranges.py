@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-import attrs
+import msgspec
 
 from dwd.model.units import KIB
 
@@ -17,8 +17,7 @@ GROWN_BYTES_MAX: Final = 128 * KIB  # a buffer grows no further: what copying it
 _KEPT_SHARE: Final = 4  # a range of less than a quarter of its buffer is copied out, so that the rest is freed
 
 
-@attrs.define(eq=False)
-class Piece:
+class Piece(msgspec.Struct, eq=False, gc=False):
     """Bytes [start, start+length) of a file: they lie in `data` from `skip` on."""
 
     start: int
@@ -81,9 +80,12 @@ class Ranges:
 
     def write(self, offset: int, data: bytes) -> None:
         """Put bytes over whatever was there."""
-        if not data or self._write_in_place(offset, data):
+        if not data:
             return
-        self.remove(offset, offset + len(data))
+        if self._pieces:
+            if self._write_in_place(offset, data):
+                return
+            self.remove(offset, offset + len(data))
         self._insert(Piece(offset, data, 0, len(data)))
 
     def remove(self, start: int, end: int) -> None:

@@ -17,7 +17,7 @@ import logging
 from functools import partial
 from typing import Final
 
-import attrs
+import msgspec
 import trio
 from msgspec.structs import replace
 
@@ -59,8 +59,7 @@ _FAILURES_MAX: Final = 1024  # untold; the oldest is dropped: the log has it
 log = logging.getLogger(__name__)
 
 
-@attrs.frozen(eq=False)
-class _Foreseen:
+class _Foreseen(msgspec.Struct, frozen=True, gc=False):
     operation: NamespaceOperation
     done: Done
     since: float
