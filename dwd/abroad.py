@@ -102,7 +102,10 @@ class Abroad:
             hold=self.pacing.hold,
             word=self.fail_over.word,
             vote=self.fail_over.vote,
-            digests=self.comparing.answer,
+            digests=self.comparing.digests,
+            begin_comparing=self.telling.begin_comparing,
+            branches=self.telling.branches,
+            leaves=self.comparing.leaves,
             confirm=self.strong.confirm,
         )
 
@@ -156,6 +159,6 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         ConflictOperations(metadata, reader),
         pacing,
         FailOver(metadata, peering.regions, BootClock(), levels),
-        Comparing(metadata.state, snapshots, peering.regions, lambda: replicating.progress, replicating.sync),
+        Comparing(metadata, snapshots, peering.regions, lambda: replicating.progress, replicating.sync),
         StrongReads(metadata, peering.regions, levels),
     )

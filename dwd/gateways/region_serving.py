@@ -20,22 +20,28 @@ from dwd.wire.peer_messages import PeerDone, PeerReply, encode_peer
 from dwd.wire.region_messages import (
     PACKED_AT_ONCE_BYTES,
     PACKED_SINCE,
+    AskBranches,
     AskDigests,
     AskFeed,
+    AskLeaves,
     AskRegions,
     AskSessions,
     AskSync,
     AskVote,
     AskWord,
+    BeginComparing,
     BeginSync,
+    Branches,
     ChangedThere,
     ChangeThere,
     CloseRealm,
+    ComparingBegun,
     ConfirmRead,
     Feed,
     FetchFiles,
     FetchSegment,
     KnownRegions,
+    Leaves,
     PackedRequest,
     ReadConfirmed,
     RealmClosed,
@@ -83,6 +89,9 @@ class RegionServices:
     word: Callable[[RegionId, AskWord], Awaitable[Word]]
     vote: Callable[[RegionId, AskVote], Awaitable[Vote]]
     digests: Callable[[RegionId, AskDigests], Awaitable[RealmDigests]]
+    begin_comparing: Callable[[RegionId], Awaitable[ComparingBegun]]
+    branches: Callable[[RegionId, AskBranches], Awaitable[Branches]]
+    leaves: Callable[[AskLeaves], Awaitable[Leaves]]
     confirm: Callable[[RegionId, ConfirmRead], Awaitable[ReadConfirmed]]
     hold: Hold
 
@@ -177,6 +186,12 @@ class RegionServing:
                 return await services.vote(self._region, request), b""
             case AskDigests():
                 return await services.digests(self._region, request), b""
+            case BeginComparing():
+                return await services.begin_comparing(self._region), b""
+            case AskBranches():
+                return await services.branches(self._region, request), b""
+            case AskLeaves():
+                return await services.leaves(request), b""
             case ConfirmRead():
                 confirmed = await services.confirm(self._region, request)
                 services.known(self._volume)  # who was paused meanwhile was not waited for

@@ -1,64 +1,150 @@
-"""Whether two regions that have the same changes show the same: a digest of each realm, and when it may be compared.
+"""Whether two regions show the same, though neither stands still: which of what two trees differ in is a difference.
 
-A whole sync trusts the indices of the log; this trusts nothing but the rows. Names, kinds, owners, modes, sizes, times
-of modification and extended attributes count. Bytes of files do not: they have checksums wherever they go or lie.
+Rules: the snapshots of two regions are never of one moment, so their trees (dwd.namespace.merkle) differ in what was on
+its way, too. So each looks again at what was found, when it has all that the other had: first we, then the other, then
+we once more, for a file may come and go between two looks. What has stayed as it was through all of that has nothing on
+its way, and differs. The rest is left out.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
+import attrs
 import msgspec
 from blake3 import blake3
 
-from dwd.model.ids import LogIndex
-from dwd.model.inode import Inode
+from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo
+from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import RealmId, RegionId, Seen
-from dwd.namespace import keys, outbox, records, region_rows, taking_over
+from dwd.namespace import keys, locating, merging, merkle, outbox, region_rows, taking_over
+from dwd.namespace.merkle import Beat, Leaf
 from dwd.namespace.state import State
+from dwd.namespace.sync_receiving import Doubts
 
-_BEAT_EVERY: Final = 1024  # inodes
+NAMED_MAX: Final = 10  # paths that are told of what differs
+_PATH_BYTES_MAX: Final = 1024  # of one: its end is told
 Digests: TypeAlias = tuple[tuple[RealmId, bytes], ...]
 
 
-def position(state: State) -> Seen:
-    """What this region has of each; of itself, its last change."""
-    last = state.store.last(*keys.table(b"F"))
-    ours = state.volume.outbox_after if last is None else LogIndex(keys.number_of(last[0]))
-    return (*taking_over.seen(state), (state.volume.region, ours))
+class Moment(msgspec.Struct, frozen=True, array_like=True):
+    """Where a region stood when a snapshot was taken."""
+
+    index: LogIndex  # of its log
+    position: Seen  # what it had of each other region; of itself, its last change
+    realms: tuple[RealmId, ...]  # that are compared: those of one home
 
 
-def is_even(state: State, other: RegionId, its: Seen) -> bool:
-    """Whether another region, at that position, has just the changes that are here of what this one is the home of."""
+class Look(msgspec.Struct, frozen=True, array_like=True):
+    """Some inodes at a moment; those that are not there, or have no name, are not told."""
+
+    moment: Moment
+    leaves: tuple[Leaf, ...]
+    paths: tuple[tuple[InodeNumber, bytes], ...] = ()
+
+
+@attrs.frozen
+class Verdict:
+    """What a comparison has come to."""
+
+    differing: frozenset[InodeNumber] = frozenset()
+    mendable: frozenset[InodeNumber] = frozenset()  # of those: a whole sync can put the home's in their place
+    doubts: Doubts = attrs.field(factory=Doubts)  # what that is to ask for
+    left_out: int = 0  # inodes that changed meanwhile
+
+
+def moment(state: State, home: RegionId) -> Moment:
+    """Raises NothingToDo: what is here is a mixture, of which nothing can be said."""
+    realms, record = region_rows.realms(state).values(), region_rows.find_region(state, home)
+    if (record is not None and record.torn) or any(region_rows.is_copied(state, realm) for realm in realms):
+        raise NothingToDo("a whole sync is under way")
+    last = max(outbox.last(state), state.volume.outbox_after)
+    return Moment(state.volume.changed, (*taking_over.seen(state), (state.volume.region, last)), realms_of(state, home))
+
+
+def realms_of(state: State, home: RegionId) -> tuple[RealmId, ...]:
+    """All that a region is the home of."""
+    return tuple(sorted(one.id for one in region_rows.realms(state).values() if one.home == home and one.root))
+
+
+def lacking(state: State, home: RegionId, other: Seen) -> list[str]:
+    """The names of the regions whose changes of a home's realms another has, at that position, and this one has not."""
+    all_write = any(merging.merges(state, realm) for realm in realms_of(state, home))
+    its, others = dict(other), (one for one in region_rows.regions(state) if one.id != state.volume.region)
+    writers = (one for one in others if one.id == home or (all_write and one.is_present and not one.witness))
+    return [one.name for one in writers if one.applied < its.get(one.id, 0)]
+
+
+def look(state: State, home: RegionId, numbers: Collection[InodeNumber], *, with_paths: bool) -> Look:
+    """Give this a snapshot. Raises NothingToDo as moment() does; BadRequest: they are too many."""
+    if len(numbers) > (NAMED_MAX if with_paths else merkle.FOUND_MAX):
+        raise BadRequest(f"{len(numbers)} inodes are too many to look at at once")
+    now, found = moment(state, home), map(state.find_inode, numbers)
+    leaves = tuple(merkle.leaf(state, one) for one in found if one and one.links and one.realm in now.realms)
+    return Look(now, leaves, _paths(state, numbers) if with_paths else ())
+
+
+def _paths(state: State, numbers: Collection[InodeNumber]) -> tuple[tuple[InodeNumber, bytes], ...]:
+    try:
+        return tuple((number, path[-_PATH_BYTES_MAX:]) for number, path in locating.paths(state, numbers).items())
+    except NamespaceRefusal:  # a directory above one of them is what is missing
+        return ()
+
+
+def judge(
+    state: State, found: Mapping[InodeNumber, tuple[bytes, bytes]], began: tuple[Moment, Moment], looks: Sequence[Look]
+) -> Verdict:
+    """`found`: by a descent of our tree and the other's, which are of `began`. `looks`: ours, the other's, ours."""
+    before, there, after = ({one.number: one for one in look.leaves} for look in looks)
+    ours, theirs = (one.index for one in began)
+    differing = frozenset(
+        number
+        for number, (our, their) in found.items()
+        if all(_has_stayed(here.get(number), our, ours) for here in (before, after))
+        and _has_stayed(there.get(number), their, theirs)
+    )
+    replaceable = frozenset(
+        number for number in found if _is_replaceable(state, (after.get(number), there.get(number)))
+    )
+    mendable = differing & replaceable
+    here = {one.number: one.content for one in after.values()}
+    content = mendable & {one.number for one in there.values() if one.content != here.get(one.number, merkle.NOTHING)}
+    # The rows of what was left out come, too: a busy directory may have the name of what is to go, or lack one.
+    return Verdict(
+        differing, mendable, Doubts(replaceable, content) if mendable else Doubts(), len(found) - len(differing)
+    )
+
+
+def _has_stayed(now: Leaf | None, digest: bytes, since: LogIndex) -> bool:
+    return digest == merkle.NOTHING if now is None else now.digest == digest and now.changed <= since
+
+
+def _is_replaceable(state: State, leaves: Iterable[Leaf | None]) -> bool:
+    """Where all write, either may have what the other lacks; and no command gives an inode another kind."""
+    there = [one for one in leaves if one is not None]
+    return len({one.kind for one in there}) == 1 and not any(merging.merges(state, one.realm) for one in there)
+
+
+def flat_digests(state: State, other: RegionId, its: Seen, beat: Beat) -> Digests:
+    """One of each realm that is at home here, for a region of protocol 6 or 7 at that position. Give this a snapshot.
+
+    Raises NothingToDo as check_even() does.
+    """
+    check_even(state, other, its)
+    realms = realms_of(state, state.volume.region)
+    hashes: defaultdict[RealmId, blake3] = defaultdict(blake3)
+    for inode in merkle.named(state, realms, keys.table(b"I"), beat):
+        for part in merkle.seen_of(state, inode):
+            hashes[inode.realm].update(msgspec.msgpack.encode(part))
+    return tuple((realm, hashes[realm].digest()) for realm in realms)
+
+
+def check_even(state: State, other: RegionId, its: Seen) -> None:
+    """Raises NothingToDo: another region, at that position, has not just the changes that are here of our realms."""
     me, there, here = state.volume.region, dict(its), dict(taking_over.seen(state))
     ours = there.pop(me, LogIndex(0))
-    if not outbox.reaches_back(state, ours) or any(outbox.shipped(state, ours, 1, 1)):
-        return False
-    if not any(realm.merges and realm.home == me for realm in region_rows.realms(state).values()):
-        return True
-    return here.pop(other, 0) >= there.pop(other, 0) and here == there
-
-
-def digests(state: State, home: RegionId, beat: Callable[[int], None]) -> Digests:
-    """Of each realm of a home. Give this a state that does not change meanwhile (a snapshot)."""
-    wanted = {realm.id for realm in region_rows.realms(state).values() if realm.home == home and realm.root}
-    hashes: defaultdict[RealmId, blake3] = defaultdict(blake3)
-    for count, (_, raw) in enumerate(state.store.range(*keys.table(b"I"))):
-        if count % _BEAT_EVERY == 0:
-            beat(count)
-        inode = records.INODE.decode(raw)
-        if inode.links and inode.realm in wanted:
-            for part in _seen(state, inode):
-                hashes[inode.realm].update(msgspec.msgpack.encode(part))
-    return tuple((realm, hashes[realm].digest()) for realm in sorted(wanted))
-
-
-def _seen(state: State, inode: Inode) -> Iterator[tuple[object, ...]]:
-    yield inode.number, inode.mode, inode.links, inode.uid, inode.gid, inode.mtime, inode.size
-    yield inode.device, inode.target
-    if inode.xattr_bytes:
-        for key, raw in state.store.range(*keys.rows_of(b"X", inode.number)):
-            yield keys.xattr_name(key), records.XATTR.decode(raw).value
-    if inode.is_directory:
-        for key, raw in state.store.range(*keys.rows_of(b"D", inode.number)):
-            yield keys.entry_name(key), records.ENTRY.decode(raw).number
+    is_even = outbox.reaches_back(state, ours) and outbox.last(state) <= ours
+    if any(merging.merges(state, realm) for realm in realms_of(state, me)):
+        is_even = is_even and here.pop(other, 0) >= there.pop(other, 0) and here == there
+    if not is_even or any(one.torn and one.is_present for one in region_rows.regions(state)):
+        raise NothingToDo("changes are on their way")

@@ -36,6 +36,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
     basis: Seen  # what it has of all regions
     copied: LogIndex = LogIndex(0)  # these inodes are as of this index of our log: an earlier sync came so far
     doubtful: tuple[InodeNumber, ...] = ()  # these are not as we had them, or are not there
+    again: tuple[InodeNumber, ...] = ()  # these are told though they have not changed; of their bytes only what has
 
 
 class FileCopy(msgspec.Struct, frozen=True, array_like=True):

@@ -3,10 +3,11 @@
 Rules: first inodes and their bytes, then names, then what is no more: so whatever has a name is there at any moment.
 Without I/O: whoever drives it does each step, and sends back what came of it. Once the first is logged, the realms say
 what is here and nowhere else (dwd.namespace.strays): that is copied aside before the next. Broken off, it is begun
-again, and what was copied is not sent anew.
+again, and what was copied is not sent anew. Indices say what is sent; and what a comparison has found to differ.
 """
 
 from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from typing import Final, TypeAlias
 
 import attrs
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from dwd.model.errors import BadRequest
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import RealmId, RegionId
 from dwd.namespace import keys, merging, records, region_rows
 from dwd.namespace.commands import StoreData, Transfer
@@ -48,23 +49,30 @@ class Merge:
     upto: LogIndex
 
 
+@attrs.frozen
+class Doubts:
+    """What is to come though no index says that it has changed (dwd.namespace.comparing)."""
+
+    rows: frozenset[InodeNumber] = frozenset()  # attributes; of a directory its names, too
+    content: frozenset[InodeNumber] = frozenset()  # of those: all bytes
+
+
 Step: TypeAlias = (
     Wanted | Fetch | Merge | Transfer
 )  # the Portion of the first is sent back, the StoreData of the second
 Answer: TypeAlias = Portion | StoreData | None
 
 
-def catch_up(state: State, region: RegionId, begun: Begun, *, anew: bool = False) -> Generator[Step, Answer, None]:
-    """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened.
-
-    `anew`: what we had is not to be trusted.
-    """
-    return _CatchUp(state, region, begun, anew=anew).steps()
+def catch_up(
+    state: State, region: RegionId, begun: Begun, doubts: Doubts | None = None
+) -> Generator[Step, Answer, None]:
+    """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened."""
+    return _CatchUp(state, region, begun, doubts or Doubts()).steps()
 
 
 class _CatchUp:
-    def __init__(self, state: State, region: RegionId, begun: Begun, *, anew: bool) -> None:
-        self._anew = anew
+    def __init__(self, state: State, region: RegionId, begun: Begun, doubts: Doubts) -> None:
+        self._doubts = doubts
         self._state = state
         self._region = region
         self._upto = begun.upto
@@ -91,8 +99,9 @@ class _CatchUp:
         mine, until = self._own(place)
         copied, limit = self._copied(place[0])
         until = min(until, limit)
-        doubtful = () if copied else self._doubtful(mine, until)
-        wanted = self._wanted(place, until, copied, doubtful)
+        doubtful = () if copied else self._doubtful(mine, until, self._doubts.content)
+        again = () if copied else tuple(inode.number for inode in mine if inode.number in self._doubts.rows)
+        wanted = replace(self._wanted(place, until, copied, doubtful), again=again)
         portion = yield from _ask(wanted)
         lacking = self._lacking(portion)
         if lacking:
@@ -112,7 +121,7 @@ class _CatchUp:
     def _wanted(self, place: Place, until: InodeNumber, copied: LogIndex, doubtful: tuple[InodeNumber, ...]) -> Wanted:
         known, realms = region_rows.realms(self._state).values(), self._realms()
         roots = tuple(realm.root for realm in known if realm.root and realm.above in realms and realm.id not in realms)
-        me, basis = self._state.volume.region, () if self._anew else self._record.basis
+        me, basis = self._state.volume.region, self._record.basis
         return Wanted(me, tuple(realms), roots, False, place, until, basis, copied, doubtful)  # noqa: FBT003
 
     def _realms(self) -> set[RealmId]:
@@ -145,14 +154,17 @@ class _CatchUp:
         through, moment = next(found, (EVERY_INODE, LogIndex(0)))
         return moment, through
 
-    def _doubtful(self, mine: Sequence[Inode], until: InodeNumber) -> tuple[InodeNumber, ...]:
-        """What was changed here, and not there."""
+    def _doubtful(
+        self, mine: Sequence[Inode], until: InodeNumber, found: AbstractSet[InodeNumber]
+    ) -> tuple[InodeNumber, ...]:
+        """What was changed here, and not there; and what was found to differ."""
         realms = region_rows.realms(self._state)
         strays = {realm.id: realm.stray for realm in realms.values() if realm.stray is not None}
         return tuple(
             inode.number
             for inode in mine
-            if inode.number <= until and inode.realm in strays and inode.changed > strays[inode.realm]
+            if inode.number <= until
+            and (inode.number in found or inode.changed > strays.get(inode.realm, inode.changed))
         )
 
     def _lacking(self, portion: Portion) -> tuple[InodeNumber, ...]:
@@ -163,7 +175,7 @@ class _CatchUp:
 
     def _take(self, files: Sequence[FileCopy]) -> Generator[Step, Answer, None]:
         state = self._state
-        rows = tuple(copy.inode for copy in files if not copy.begin)
+        rows = tuple(self._at_first(copy.inode) for copy in files if not copy.begin)
         xattrs = tuple(change for copy in files if not copy.begin for change in _xattrs(state, copy))
         holes = tuple(hole for copy in files if state.find_inode(copy.inode.number) for hole in _holes(copy))
         contests = tuple(copy.contest for copy in files if copy.contest is not None)
@@ -174,12 +186,22 @@ class _CatchUp:
             if not isinstance(data, StoreData):
                 raise BadRequest(f"{type(data).__name__} is not what was to be fetched")
             yield Transfer(self._region, self._upto, data=data)
+        ended = (copy.inode for copy in files if copy.end == FILE_BYTES_MAX)
+        if mended := tuple(inode for inode in ended if inode.number in self._doubts.content):
+            yield Transfer(self._region, self._upto, inodes=mended)
+
+    def _at_first(self, inode: Inode) -> Inode:
+        """A file that was found to differ does so, by a nanosecond, until all its bytes are here.
+
+        Only this node knows of the doubt: if another ends the sync, the next comparison must find the file again.
+        """
+        return replace(inode, mtime=inode.mtime ^ 1) if inode.number in self._doubts.content else inode
 
     # Names
 
     def _name_some(self, place: Place) -> Generator[Step, Answer, Place]:
         mine, until = self._own(place)
-        doubtful = self._doubtful([inode for inode in mine if inode.is_directory], until)
+        doubtful = self._doubtful([inode for inode in mine if inode.is_directory], until, self._doubts.rows)
         wanted = self._wanted(place, until, LogIndex(0), doubtful)
         portion = yield from _ask(replace(wanted, names=True))
         changes = [change for listing in portion.listings for change in _renamed(self._state, listing)]

@@ -74,7 +74,7 @@ def _sent(state: State, wanted: Wanted) -> dict[RealmId, RealmRecord]:
 
 def _inodes(state: State, wanted: Wanted) -> Portion:
     realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
-    roots = set(wanted.roots)
+    roots, again = set(wanted.roots), set(wanted.again)
     present: list[InodeNumber] = []
     files: list[FileCopy] = []
     room, number, rows = _BYTES_MAX, wanted.place[0], 0
@@ -88,7 +88,7 @@ def _inodes(state: State, wanted: Wanted) -> Portion:
         present.append(number)
         whole = number in doubtful
         seen = LogIndex(0) if whole or not ours else since(realms[inode.realm])
-        if not whole and (not ours or inode.changed <= seen):
+        if not whole and (not ours or (inode.changed <= seen and number not in again)):
             continue
         within = wanted.place[1] if number == wanted.place[0] else 0
         copy = _file(state, inode, within, seen)

@@ -88,7 +88,7 @@ REGION_LAGS: Final = _code(
 )  # fmt: skip
 REGION_DIFFERS: Final = _code(
     "REGION_DIFFERS", Severity.WARNING, "this region differs from a home, though both have the same changes",
-    "What has one home is copied anew by itself. If it stays, compare the mounts; `dwd debug bundle` reports it.",
+    "`dwd region status` names the paths. What has one home is sent again; else write the right version anew.",
 )  # fmt: skip
 REGION_UNSHIPPED: Final = _code(
     "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files of a replaced home that the new one never had",

@@ -30,10 +30,13 @@ from dwd.namespace.commands import Operation
 from dwd.raft.types import Message
 from dwd.wire.region_messages import (
     PACKED_SINCE,
+    AskBranches,
     AskDigests,
+    AskLeaves,
     AskSessions,
     AskVote,
     AskWord,
+    BeginComparing,
     ConfirmRead,
     JoinRegion,
     PackedReply,
@@ -44,8 +47,9 @@ from dwd.wire.region_messages import (
 )
 
 PEER_PROTOCOL_LEAST: Final = 1
-# 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests; 7: strong reads, shards set aside
-PEER_PROTOCOL_MOST: Final = 7
+# 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests; 7: strong reads, shards set aside;
+# 8: trees of digests
+PEER_PROTOCOL_MOST: Final = 8
 TRACED_SINCE: Final = 3
 _DIGEST_BYTES: Final = 16
 
@@ -368,6 +372,8 @@ def decode_raft(body: bytes) -> Message:
 def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one line a version
     """The oldest version that has this request."""
     match request:
+        case BeginComparing() | AskBranches() | AskLeaves():
+            return 8
         case ConfirmRead():
             return 7
         case AskDigests():

@@ -20,7 +20,7 @@ _NAMED: Final = frozenset(
     {
         *("path", "paths", "label", "name", "address", "addresses", "listen", "region", "zone", "rack", "domain"),
         *("data", "file", "log", "some", "mount_point", "source", "host", "user", "home", "ui", "metrics"),
-        *("metrics_listen", "metrics_token_file", "brick_paths", "admin_group", "brick", "bricks"),
+        *("metrics_listen", "metrics_token_file", "brick_paths", "admin_group", "brick", "bricks", "differing_paths"),
     }
 )
 # Fields whose whole text is the kernel's or a release's own

@@ -13,11 +13,13 @@ from dwd.codec.memory import Buffer
 from dwd.codec.packing import pack, unpack
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
-from dwd.model.ids import LogIndex, RequestNumber, SessionId, VolumeId
+from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import NO_REGION, RealmId, RegionId, Seen
 from dwd.model.units import KIB
 from dwd.namespace.commands import FileData, Shipped
+from dwd.namespace.comparing import Look, Moment
+from dwd.namespace.merkle import Branch, Span
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
 from dwd.namespace.sync_messages import Begun, Portion, Wanted
@@ -144,7 +146,10 @@ class AskSessions(msgspec.Struct, frozen=True, array_like=True, tag=29):
 
 
 class AskDigests(msgspec.Struct, frozen=True, array_like=True, tag=30):
-    """What the realms of the other region come to -> RealmDigests; refused unless both have the same changes."""
+    """What the realms of the other region come to -> RealmDigests; refused unless both have the same changes.
+
+    Only regions of protocols 6 and 7 ask it.
+    """
 
     position: Seen  # of the sending region (dwd.namespace.comparing)
 
@@ -155,6 +160,25 @@ class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
     realm: RealmId
     epoch: int
     home: RegionId
+
+
+class BeginComparing(msgspec.Struct, frozen=True, array_like=True, tag=58):
+    """As BeginSync, for questions about the tree of the realms that the other is the home of -> ComparingBegun."""
+
+
+class AskBranches(msgspec.Struct, frozen=True, array_like=True, tag=59):
+    """A question about that tree -> Branches. May be asked again."""
+
+    comparison: int
+    spans: tuple[Span, ...]  # none: that was all
+
+
+class AskLeaves(msgspec.Struct, frozen=True, array_like=True, tag=60):
+    """Some inodes as they are when the other region has all that the sending one has of them -> Leaves."""
+
+    numbers: tuple[InodeNumber, ...]
+    position: Seen  # of the sending region
+    with_paths: bool = False
 
 
 class RegionAccepted(msgspec.Struct, frozen=True, array_like=True, tag=44):
@@ -258,6 +282,27 @@ class ReadConfirmed(msgspec.Struct, frozen=True, array_like=True, tag=57):
     upto: LogIndex
 
 
+class ComparingBegun(msgspec.Struct, frozen=True, array_like=True, tag=61):
+    """A snapshot is open."""
+
+    comparison: int
+    version: int  # of what its digests are made of (dwd.namespace.merkle)
+    moment: Moment
+    lasts: tuple[InodeNumber, ...]  # the highest inode of those that each region has made
+
+
+class Branches(msgspec.Struct, frozen=True, array_like=True, tag=62):
+    """One for each span that was asked for."""
+
+    branches: tuple[Branch, ...]
+
+
+class Leaves(msgspec.Struct, frozen=True, array_like=True, tag=63):
+    """What was asked for."""
+
+    look: Look
+
+
 RegionRequest: TypeAlias = (
     AskFeed
     | FetchSegment
@@ -274,6 +319,9 @@ RegionRequest: TypeAlias = (
     | AskSessions
     | AskDigests
     | ConfirmRead
+    | BeginComparing
+    | AskBranches
+    | AskLeaves
 )
 RegionReply: TypeAlias = (
     Feed
@@ -288,6 +336,9 @@ RegionReply: TypeAlias = (
     | SessionsThere
     | RealmDigests
     | ReadConfirmed
+    | ComparingBegun
+    | Branches
+    | Leaves
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

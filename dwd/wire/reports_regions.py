@@ -32,6 +32,11 @@ class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
     round_trip_ms: float = 0.0  # 0: not known yet
     loss: float = 0.0  # the share of our last twenty probes that it has not answered
     one_way: bool = False  # it reaches us, and we do not reach it
+    compared_seconds: Seconds | None = None  # since what it is the home of was compared with ours; None: it was not
+    uncompared: str = ""  # why the last attempt at that came to nothing; empty: it did not
+    left_out: int = 0  # files and directories that changed while they were compared
+    differing: int = 0  # those that were not here as there
+    differing_paths: tuple[str, ...] = ()  # the first ten of them
 
 
 class RegionListReport(Report, frozen=True, kw_only=True):

@@ -49,7 +49,7 @@ def wait_for_quiet(cluster: Cluster) -> bool:
 
 def read_replica(data: Path) -> Replica:
     """The state store of a node whose daemon was killed."""
-    with closing(sqlite3.connect(_store_of(data))) as store:
+    with closing(sqlite3.connect(store_of(data))) as store:
         ((applied,),) = store.execute("SELECT v FROM meta WHERE k = ?", (b"applied",)).fetchall()
         hashed, rows = hashlib.blake2b(digest_size=16), 0
         for key, value in store.execute("SELECT k, v FROM kv ORDER BY k"):
@@ -60,8 +60,8 @@ def read_replica(data: Path) -> Replica:
 
 def first_difference(one: Path, other: Path) -> str:
     """The first key that two state stores have in different ways."""
-    with closing(sqlite3.connect(_store_of(one))) as store:
-        store.execute("ATTACH ? AS other", (str(_store_of(other)),))
+    with closing(sqlite3.connect(store_of(one))) as store:
+        store.execute("ATTACH ? AS other", (str(store_of(other)),))
         found = store.execute(
             "SELECT hex(k) FROM (SELECT k, v FROM main.kv EXCEPT SELECT k, v FROM other.kv) UNION "
             "SELECT hex(k) FROM (SELECT k, v FROM other.kv EXCEPT SELECT k, v FROM main.kv) LIMIT 1"
@@ -69,5 +69,6 @@ def first_difference(one: Path, other: Path) -> str:
     return f"row {found[0][0]}" if found else "none"
 
 
-def _store_of(data: Path) -> Path:
+def store_of(data: Path) -> Path:
+    """The file of a node's state store."""
     return data / "store" / "namespace.db"

@@ -209,7 +209,7 @@ class Office:
             raise AssertionError
 
         first = (known, feed, segment, never, never, never)
-        return RegionServices(*first, never, never, never, store, never, never, never, never, never, never, at_once)
+        return RegionServices(*first, never, never, never, store, *(never,) * 9, at_once)
 
     def appear(self, node: NodeId) -> None:
         """A peer has connected."""

@@ -78,7 +78,7 @@ async def test_a_member_is_welcome(cluster: Cluster) -> None:
     """What all the others differ from."""
     async with serving(cluster, ONE) as one:
         assert await ask(one, cluster.node(TWO), greeting()) == PeerWelcome(1, ONE)
-        assert await ask(one, cluster.node(TWO), greeting(least=0, most=99)) == PeerWelcome(7, ONE)
+        assert await ask(one, cluster.node(TWO), greeting(least=0, most=99)) == PeerWelcome(8, ONE)
 
 
 async def test_a_greeting_must_agree_with_the_certificate(cluster: Cluster) -> None:
@@ -131,9 +131,9 @@ async def test_a_version_out_of_range_is_refused_with_both_ranges(
     """Neither side guesses; the message says which is the older."""
     async with serving(cluster, ONE) as one:
         two = cluster.node(TWO)
-        newer = await ask(one, two, greeting(least=8, most=9))
+        newer = await ask(one, two, greeting(least=9, most=10))
         assert isinstance(newer, ProtocolMismatch)
-        assert "versions 8 to 9, this one 1 to 7" in str(newer)
+        assert "versions 9 to 10, this one 1 to 8" in str(newer)
         assert isinstance(await ask(one, two, greeting(least=0, most=0)), ProtocolMismatch)
         monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", 6)
         assert await ask(one, two, greeting(least=1, most=3)) == PeerWelcome(3, ONE)

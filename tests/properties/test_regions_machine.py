@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex, SessionId
-from dwd.namespace import outbox, region_rows, strays
+from dwd.namespace import merkle, outbox, region_rows, strays
 from dwd.namespace.commands import (
     Command,
     FileData,
@@ -242,8 +242,14 @@ class Regions(RuleBasedStateMachine):
         first, *others = self.sites
         for site in others:
             assert site.view() == first.view()
+            assert _digests(site) == _digests(first)
         for site in self.sites:
             site.check()
+
+
+def _digests(site: Site) -> list[bytes]:
+    """What a comparison sees: it is to find nothing."""
+    return [merkle.leaf(site.state, site.inode(number)).digest for number in site.view()]
 
 
 # What was found, in as few steps as show it: each time somebody took a realm over while others did not know.

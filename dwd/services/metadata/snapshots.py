@@ -1,7 +1,7 @@
 """Questions about the whole volume, answered in a thread over one state of it, while everything goes on."""
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
 from typing import Final, TypeAlias, TypeVar
 
 import trio
@@ -41,3 +41,15 @@ class Snapshots:
                 return question(State(store), beat)
 
         return await trio.to_thread.run_sync(answer, limiter=self._threads)
+
+    @asynccontextmanager
+    async def held(self) -> AsyncIterator[State]:
+        """One state for several questions, each of which is asked by in_thread()."""
+        await self._consensus.flush()
+        with ExitStack() as stack:
+            yield await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
+
+
+async def in_thread(question: Callable[[Beat], T]) -> T:
+    """The answer of a question about a snapshot that is open."""
+    return await trio.to_thread.run_sync(question, lambda _: trio.from_thread.check_cancelled())

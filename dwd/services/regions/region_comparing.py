@@ -1,109 +1,195 @@
-"""Anti-entropy: compare what is here with each home, every hour and after it was away.
+"""Anti-entropy: compare what is here with each home, every hour, after it was away, and after each whole sync (ADR 27).
 
-Rules: only two that have the same changes are compared, so it takes a moment in which nothing is on its way; that is
-looked for until it comes. What differs is a finding. A realm that has one home is then copied anew; of an active-active
-one either side may have what the other lacks, so nothing is overwritten.
+Rules: nothing stands still for it. What differs is a finding, with paths. Of a realm that has one home a whole sync
+then brings those inodes again; of an active-active one either side may have what the other lacks, so nothing is
+overwritten. A comparison changes nothing: broken off, it says why, and is due again.
 """
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 import trio
 
-from dwd.model.errors import BadRequest, DwError, NothingToDo
-from dwd.model.region import RealmId, RegionId
-from dwd.namespace import comparing, region_rows
-from dwd.namespace.comparing import Digests
-from dwd.namespace.state import State
+from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, ProtocolMismatch
+from dwd.model.ids import InodeNumber
+from dwd.model.region import RegionId, Seen
+from dwd.model.shown import shown_name
+from dwd.namespace import comparing, merkle, region_rows
+from dwd.namespace.comparing import Look, Moment, Verdict
+from dwd.namespace.merkle import Branch, Descent, Tree
 from dwd.ports import RegionCalls
-from dwd.services.metadata.snapshots import Beat, Snapshots
-from dwd.services.regions.region_pulling import Progress
+from dwd.services.metadata.metadata import Metadata
+from dwd.services.metadata.snapshots import Snapshots, in_thread
+from dwd.services.regions.region_pulling import Compared, Progress
+from dwd.services.regions.region_syncing import first_failure
 from dwd.services.timing.beats import next_beat
-from dwd.wire.region_messages import AskDigests, RealmDigests
+from dwd.wire.region_messages import (
+    AskBranches,
+    AskDigests,
+    AskLeaves,
+    BeginComparing,
+    Branches,
+    ComparingBegun,
+    Leaves,
+    RealmDigests,
+    RegionReply,
+    RegionRequest,
+)
 
+_ReplyT = TypeVar("_ReplyT", bound=RegionReply)
 _log = logging.getLogger("dwd")
 _EVERY_S: Final = 3600.0
 _LOOK_S: Final = 10.0
-_ANSWER_S_MAX: Final = 1800.0  # it reads every inode
+_READING_S_MAX: Final = 1800.0  # for an answer that reads every inode
+_ANSWER_S_MAX: Final = 60.0  # for another
+_AGAIN_S: Final = 30.0  # a question is repeated while we make our own answer, or the other would give its snapshot up
+_ARRIVAL_S_MAX: Final = 60.0  # fail: for what one has to come to the other
+_ARRIVAL_LOOK_S: Final = 0.1
+_RESTS: Final = 9  # times as long as a comparison took that came to nothing, before the next
 
 
 @attrs.define(eq=False)
 class Comparing:
-    """Any node answers; the leader asks."""
+    """Any node answers; the leader asks. `mend`: have a whole sync of a region."""
 
-    state: State
+    metadata: Metadata
     snapshots: Snapshots
     calls: RegionCalls
     progress: Callable[[], Mapping[RegionId, Progress]]
-    copy_anew: Callable[[RegionId], None]
+    mend: Callable[[RegionId], None]
 
-    async def answer(self, sender: RegionId, request: AskDigests) -> RealmDigests:
-        """Raises NothingToDo: one of us has changes that the other lacks."""
-        me = self.state.volume.region
-        return RealmDigests(await self._digests(me, lambda state: comparing.is_even(state, sender, request.position)))
+    async def leaves(self, request: AskLeaves) -> Leaves:
+        """Raises NothingToDo: a whole sync is under way; Overloaded: what the other has does not come; BadRequest."""
+        await self.metadata.refresh()
+        me = self.metadata.state.volume.region
+        return Leaves(await self._look(me, request.position, request.numbers, with_paths=request.with_paths))
 
-    async def _digests(self, home: RegionId, is_the_moment: Callable[[State], bool]) -> Digests:
-        def check(state: State) -> None:
-            if any(one.torn and one.is_present for one in region_rows.regions(state)) or not is_the_moment(state):
-                raise NothingToDo("changes are on their way")
-
-        def question(state: State, beat: Beat) -> Digests:
-            check(state)
-            return comparing.digests(state, home, beat)
-
-        check(self.state)
-        return await self.snapshots.ask(question)
+    async def digests(self, sender: RegionId, request: AskDigests) -> RealmDigests:
+        """For a region that knows no tree. Raises NothingToDo: one of us has changes that the other lacks."""
+        its = request.position
+        comparing.check_even(self.metadata.state, sender, its)
+        return RealmDigests(
+            await self.snapshots.ask(lambda state, beat: comparing.flat_digests(state, sender, its, beat))
+        )
 
     async def run(self) -> None:
         """Until this node leads no more."""
+        rests_until: dict[RegionId, float] = {}
         while True:
             await next_beat(_LOOK_S)
             for region, progress in self.progress().items():
-                if self._is_due(region, progress):
-                    with suppress(DwError):  # it stays due
-                        await self._compare(region, progress)
+                began = trio.current_time()
+                if began < rests_until.get(region, began) or not self._is_due(region, progress):
+                    continue
+                try:
+                    await self._compare(region, progress)
+                except* DwError as failures:
+                    progress.uncompared, now = str(first_failure(failures)), trio.current_time()
+                    rests_until[region] = now + min(_EVERY_S, _RESTS * (now - began))
 
     def _is_due(self, region: RegionId, progress: Progress) -> bool:
-        if progress.problem or progress.lacking[0] or region_rows.is_witness(self.state):
+        state, last = self.metadata.state, progress.compared
+        if (
+            progress.problem
+            or progress.whole
+            or region_rows.is_witness(state)
+            or not comparing.realms_of(state, region)
+        ):
             return False
-        is_home = any(realm.home == region for realm in region_rows.realms(self.state).values())
-        return is_home and (progress.compared is None or trio.current_time() - progress.compared >= _EVERY_S)
+        return last is None or progress.is_to_compare or trio.current_time() - last.when >= _EVERY_S
 
     async def _compare(self, region: RegionId, progress: Progress) -> None:
-        ours, theirs = await self._both(region)
-        both = ours.keys() & theirs.keys()
-        if not both:
-            return
-        known, progress.differing = progress.differing, {one for one in both if ours[one] != theirs[one]}
-        progress.compared = trio.current_time()
-        _log.info("compared with region %d: %d of %d realms differ", region, len(progress.differing), len(both))
-        realms = region_rows.realms(self.state)
-        if any(not realms[one].merges for one in progress.differing if one not in known):  # else it has not helped
-            self.copy_anew(region)
+        if progress.lacking[0] > merkle.FOUND_MAX:
+            raise Overloaded(f"{progress.lacking[0]} of its changes have to come first")
+        descent, began = await self._descend(region)
+        verdict = await self._judge(region, descent, began) if descent.found else Verdict()
+        if descent.is_cut and not verdict.differing:
+            raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed while it was compared")
+        paths = await self._paths(region, sorted(verdict.differing)[: comparing.NAMED_MAX])
+        tried = progress.compared.verdict if progress.compared and progress.is_to_compare else Verdict()
+        progress.compared, progress.uncompared = Compared(trio.current_time(), verdict, paths), ""
+        progress.is_to_compare = False
+        level, counts = logging.WARNING if paths else logging.INFO, (len(verdict.differing), verdict.left_out)
+        told = "".join(f"; {path}" for path in paths)
+        _log.log(level, "compared with region %d: %d inodes differ, %d changed meanwhile%s", region, *counts, told)
+        if verdict.mendable - tried.mendable:  # else it has just been tried in vain: again in an hour
+            self.mend(region)
 
-    async def _both(self, region: RegionId) -> tuple[dict[RealmId, bytes], dict[RealmId, bytes]]:
-        """Our digests and its, made side by side; one of them is empty if the moment has passed."""
-        position = comparing.position(self.state)
-        ours: dict[RealmId, bytes] = {}
-        theirs: dict[RealmId, bytes] = {}
+    async def _descend(self, region: RegionId) -> tuple[Descent, tuple[Moment, Moment]]:
+        """What differs between a snapshot of ours and one of the other, and the moments of these."""
+        comparing.moment(self.metadata.state, region)  # no snapshot is opened in vain
+        async with self.snapshots.held() as state:
+            ours = comparing.moment(state, region)
+            begun = await self._ask(region, BeginComparing(), ComparingBegun, _ANSWER_S_MAX)
+            if begun.version != merkle.VERSION:
+                versions = f"its digests are of version {begun.version}, ours of {merkle.VERSION}"
+                raise ProtocolMismatch(f"{versions}: bring the older of the two up to date")
+            _check_same_realms(ours, begun.moment)
+            tree, descent = Tree(state, ours.realms), Descent((*merkle.lasts(state), *begun.lasts))
+            while spans := descent.question:
+                descent.take(*await self._both(region, tree, AskBranches(begun.comparison, spans)))
+        with suppress(DwError):  # then it gives its snapshot up by itself
+            await self._ask(region, AskBranches(begun.comparison, ()), Branches, _ANSWER_S_MAX)
+        return descent, (ours, begun.moment)
+
+    async def _both(self, region: RegionId, tree: Tree, request: AskBranches) -> tuple[Sequence[Branch], ...]:
+        """Our answer and the other's, made side by side."""
+        ours: list[Branch] = []
+        made = trio.Event()
 
         async def make_ours() -> None:
-            with suppress(DwError):
-                ours.update(await self._digests(region, lambda state: comparing.position(state) == position))
+            ours.extend(await in_thread(lambda beat: tree.branches(request.spans, beat)))
+            made.set()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(make_ours)
-            try:
-                theirs.update(await self._ask(region, AskDigests(position)))
-            except DwError:
-                nursery.cancel_scope.cancel()
-        return ours, theirs
+            while True:
+                theirs = await self._ask(region, request, Branches, _READING_S_MAX)
+                with trio.move_on_after(_AGAIN_S):
+                    await made.wait()
+                    break
+        return ours, theirs.branches
 
-    async def _ask(self, region: RegionId, request: AskDigests) -> Digests:
-        reply, _ = await self.calls.ask(region, request, _ANSWER_S_MAX)
-        if not isinstance(reply, RealmDigests):
+    async def _judge(self, region: RegionId, descent: Descent, began: tuple[Moment, Moment]) -> Verdict:
+        numbers = tuple(descent.found)
+        before = await self._look(region, began[1].position, numbers)
+        there = (await self._ask(region, AskLeaves(numbers, before.moment.position), Leaves, _READING_S_MAX)).look
+        looks = before, there, await self._look(region, there.moment.position, numbers)
+        _check_same_realms(*began, *(look.moment for look in looks))
+        return comparing.judge(self.metadata.state, descent.found, began, looks)
+
+    async def _paths(self, region: RegionId, numbers: Sequence[InodeNumber]) -> tuple[str, ...]:
+        """What has no name here may have one there."""
+        if not numbers:
+            return ()
+        found = dict((await self._look(region, (), numbers, with_paths=True)).paths)
+        if nameless := tuple(number for number in numbers if number not in found):
+            found.update(
+                (await self._ask(region, AskLeaves(nameless, (), with_paths=True), Leaves, _READING_S_MAX)).look.paths
+            )
+        return tuple(shown_name(found[number]) if number in found else f"inode {number}" for number in numbers)
+
+    async def _look(
+        self, home: RegionId, other: Seen, numbers: Collection[InodeNumber], *, with_paths: bool = False
+    ) -> Look:
+        """When all is here that another region had."""
+        deadline = trio.current_time() + _ARRIVAL_S_MAX
+        while names := comparing.lacking(self.metadata.state, home, other):
+            if trio.current_time() > deadline:
+                raise Overloaded(f"changes of region {', '.join(names)} do not come to one of the two that compare")
+            await trio.sleep(_ARRIVAL_LOOK_S)
+        return await self.snapshots.ask(lambda state, _: comparing.look(state, home, numbers, with_paths=with_paths))
+
+    async def _ask(self, region: RegionId, request: RegionRequest, expected: type[_ReplyT], seconds: float) -> _ReplyT:
+        reply, _ = await self.calls.ask(region, request, seconds)
+        if not isinstance(reply, expected):
             raise BadRequest(f"region {region} answers {type(reply).__name__}")
-        return reply.digests
+        return reply
+
+
+def _check_same_realms(*moments: Moment) -> None:
+    if len({one.realms for one in moments}) > 1:
+        raise NothingToDo("the two do not know the same directories as that region's yet")

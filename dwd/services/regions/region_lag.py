@@ -9,13 +9,14 @@ from typing import Final
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.geo.lagging import Probes
 from dwd.model.errors import RegionRefused
 from dwd.model.region import LagTarget, RegionId, RegionStanding
 from dwd.model.schedule import rate_at, shown
 from dwd.model.units import NS_PER_S
-from dwd.namespace import outbox, region_rows
+from dwd.namespace import comparing, outbox, region_rows
 from dwd.namespace.records import RegionRecord
 from dwd.ports import WallClock
 from dwd.services.regions.region_feeding import lacking
@@ -27,6 +28,7 @@ from dwd.wire.reports_regions import RegionListReport, RegionRow, RegionState
 
 _AWAY_S: Final = 15.0  # before it is a finding
 _HELD_S: Final = 5.0  # before it is said that its changes wait for those of another
+_PATHS_TOLD: Final = 3  # in a finding
 
 
 @attrs.define(eq=False)
@@ -59,10 +61,10 @@ class RegionLag:
             text = f"{kept} folders in `unshipped` of this node's data folder have files that a new home never had"
             yield Symptom(health.REGION_UNSHIPPED, "this node", text)
         for row in self.shown():
-            progress = self.replicating.progress.get(RegionId(row.id))
-            if progress is not None and progress.differing:
-                text = f"{len(progress.differing)} directories whose home is region {row.name} are not here as there"
-                yield Symptom(health.REGION_DIFFERS, f"region {row.name}", text)
+            if row.differing:
+                text = f"{row.differing} files and directories whose home is region {row.name} are not here as there"
+                first = ", ".join(row.differing_paths[:_PATHS_TOLD])
+                yield Symptom(health.REGION_DIFFERS, f"region {row.name}", f"{text}, such as {first}")
             if row.state == "away" and row.lag_seconds > _AWAY_S:
                 text = f"nothing has come from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
                 yield Symptom(health.REGION_AWAY, f"region {row.name}", text)
@@ -89,7 +91,7 @@ class RegionLag:
         """One for each that was not removed."""
         for region in region_rows.regions(self.regions.metadata.state):
             if region.is_present:
-                yield self._own(region) if region.id == self.regions.me else self._other(region)
+                yield self._own(region) if region.id == self.regions.me else self._with_comparison(self._other(region))
 
     def _own(self, region: RegionRecord) -> RegionRow:
         about = {
@@ -125,6 +127,16 @@ class RegionLag:
             loss=round(probes.loss, 2),
             one_way=bool(problem) and probes.is_one_way,
         )
+
+    def _with_comparison(self, row: RegionRow) -> RegionRow:
+        progress = self.replicating.progress.get(RegionId(row.id))
+        if progress is None or not comparing.realms_of(self.regions.metadata.state, RegionId(row.id)):
+            return row
+        row, last = replace(row, uncompared=progress.uncompared), progress.compared
+        if last is None:
+            return row
+        row = replace(row, compared_seconds=trio.current_time() - last.when, left_out=last.verdict.left_out)
+        return replace(row, differing=len(last.verdict.differing), differing_paths=last.paths)
 
     def _lacking_here(self, region: RegionRecord) -> tuple[int, int, float, str]:
         """Commands and bytes, for how many seconds, and why they do not come."""

@@ -27,6 +27,7 @@ from dwd.model.segment import Segment
 from dwd.model.units import MIB
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import Replicate, Shipped, StoreData
+from dwd.namespace.comparing import Verdict
 from dwd.namespace.policies import effective, strongest
 from dwd.namespace.promising import is_given_up
 from dwd.namespace.records import RegionRecord
@@ -49,6 +50,15 @@ _HELD_S: Final = 0.02  # between two looks whether what a change waits for has c
 _ANEW_S: Final = 0.2  # before another look at a state that said something unexpected
 
 
+@attrs.frozen
+class Compared:
+    """A comparison with a region that came to its end."""
+
+    when: float  # trio's
+    verdict: Verdict
+    paths: tuple[str, ...]  # of some of what differs, as people may see them
+
+
 @attrs.define
 class Progress:
     """How it goes with one region, for those who ask. Times are trio's."""
@@ -56,10 +66,10 @@ class Progress:
     staleness: Staleness
     problem: str = ""  # why nothing comes
     whole: bool = False  # a whole sync is to come, though the state does not say so
-    anew: bool = False  # and it is to copy everything
     awaited: Collection[RegionId] = ()  # its next change waits for changes of these
-    compared: float | None = None  # when its realms were last; None: not since it was away, or synced
-    differing: Collection[RealmId] = ()  # then
+    compared: Compared | None = None  # the last time
+    is_to_compare: bool = False  # it was away since, or synced
+    uncompared: str = ""  # why the last attempt came to nothing
     pull: Pull | None = None  # the last
     _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer
 
@@ -230,7 +240,7 @@ class RegionPuller:
     def _failed(self, pull: Pull, effect: Ask | Fetch, failure: DwError) -> None:
         if not self._progress.problem:  # once for each time that it is away, whatever else is tried
             _log.warning("nothing comes from region %d: %s", self._region, failure)
-        self._progress.problem, self._progress.compared = str(failure), None
+        self._progress.problem, self._progress.is_to_compare = str(failure), True
         pull.failed(effect)
 
     # ---- bytes ----

@@ -2,7 +2,7 @@
 
 Rules: what is here is a mixture until the last part is logged, and the state says so. What is next is decided by
 dwd.namespace.sync_receiving; its commands are logged in order, while bytes for those that follow are on their way.
-Broken off, it begins again, and what was copied is not sent anew.
+Broken off, it begins again, and what was copied is not sent anew. A comparison follows it (region_comparing.py).
 """
 
 import logging
@@ -71,9 +71,9 @@ class RegionSyncer:
         try:
             await self._sync()
         except* DwError as failures:
-            await self._broken_off(_first(failures))
+            await self._broken_off(first_failure(failures))
         else:
-            self._progress.anew, self._progress.compared = False, None
+            self._progress.is_to_compare = True
             _log.info("all of region %d is here: what it does from now on follows", region)
         finally:
             await self._remove_unnamed()
@@ -91,7 +91,8 @@ class RegionSyncer:
         copied = merging.copied_from(self._metadata.state)
         begun = await self._ask(BeginSync(), SyncBegun)
         self._progress.problem = ""
-        steps = catch_up(self._metadata.state, self._way.region, begun.begun, anew=self._progress.anew)
+        doubts = None if self._progress.compared is None else self._progress.compared.verdict.doubts
+        steps = catch_up(self._metadata.state, self._way.region, begun.begun, doubts)
         told = next(steps)
         if isinstance(told, Transfer):
             await self._log(told)  # now the state knows of every new home, and what is here and not there
@@ -192,6 +193,7 @@ class RegionSyncer:
         self._segments.in_flight.difference_update(self._unnamed)
 
 
-def _first(failures: BaseExceptionGroup[DwError]) -> DwError:
+def first_failure(failures: BaseExceptionGroup[DwError]) -> DwError:
+    """However deep in nurseries it was raised."""
     found = failures.exceptions[0]
-    return _first(found) if isinstance(found, BaseExceptionGroup) else found
+    return first_failure(found) if isinstance(found, BaseExceptionGroup) else found

@@ -1,4 +1,4 @@
-"""Whole syncs that other regions take here: each over a snapshot of one moment, a question at a time.
+"""Whole syncs and comparisons that other regions make here: each over a snapshot of one moment, a question at a time.
 
 Rules: a question may be asked again, and has the same answer. A sync that nobody asks for any more is given up, for it
 keeps the state store's log from being cut; whoever comes back begins another, which tells only what it has not got.
@@ -7,22 +7,25 @@ keeps the state store's log from being cut; whoever comes back begins another, w
 import secrets
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 import trio
 
 from dwd.model.errors import NothingToDo
 from dwd.model.region import RegionId
+from dwd.namespace import comparing, merkle
 from dwd.namespace.state import State
 from dwd.namespace.store import Store
-from dwd.namespace.sync_messages import Portion
 from dwd.namespace.sync_sending import answer, begin
 from dwd.services.consensus.consensus import Consensus
-from dwd.wire.region_messages import AskSync, BeginSync, SyncAnswer, SyncBegun
+from dwd.services.metadata.snapshots import Beat, in_thread
+from dwd.wire.region_messages import AskBranches, AskSync, BeginSync, Branches, ComparingBegun, SyncAnswer, SyncBegun
 
+_T = TypeVar("_T")
 _IDLE_S: Final = 120.0
 _SYNC_BITS: Final = 62
+_GIVEN_UP: Final = "that snapshot was given up there: it begins again"
 
 
 @attrs.define(eq=False)
@@ -30,8 +33,10 @@ class _Sync:
     id: int
     stack: ExitStack
     state: State
+    tree: merkle.Tree
     asked: float
     lock: trio.Lock = attrs.field(factory=trio.Lock)
+    is_over: bool = False  # a question that reads every inode is not to keep the next sync waiting
 
 
 class Telling:
@@ -44,34 +49,72 @@ class Telling:
 
     async def begin(self, region: RegionId, _: BeginSync) -> SyncBegun:
         """Begin one, in the place of any other of that region. Raises Unreachable: what is new is not known here."""
+        sync = await self._open(region)
+        return SyncBegun(sync.id, begin(sync.state))
+
+    async def begin_comparing(self, region: RegionId) -> ComparingBegun:
+        """The same of a comparison. Raises NothingToDo, too: a whole sync is under way here."""
+        sync = await self._open(region)
+        try:
+            moment = comparing.moment(sync.state, sync.state.volume.region)
+        except NothingToDo:
+            await self._end(region)
+            raise
+        return ComparingBegun(sync.id, merkle.VERSION, moment, merkle.lasts(sync.state))
+
+    async def _open(self, region: RegionId) -> _Sync:
         await self._consensus.reads.barrier()
         await self._consensus.flush()
         await self._end(region)
         stack = ExitStack()
         state = await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
-        self._syncs[region] = sync = _Sync(secrets.randbits(_SYNC_BITS), stack, state, trio.current_time())
-        return SyncBegun(sync.id, begin(state))
+        tree = merkle.Tree(state, comparing.realms_of(state, state.volume.region))
+        self._syncs[region] = sync = _Sync(secrets.randbits(_SYNC_BITS), stack, state, tree, trio.current_time())
+        return sync
 
     async def answer(self, region: RegionId, request: AskSync) -> SyncAnswer:
         """What changed since that region had it. Raises NothingToDo: there is no such sync (any more)."""
-        sync = self._syncs.get(region)
-        if sync is None or sync.id != request.sync:
-            raise NothingToDo("that sync was given up there: another begins")
+        return SyncAnswer(await self._ask(region, request.sync, lambda sync, _: answer(sync.state, request.wanted)))
+
+    async def branches(self, region: RegionId, request: AskBranches) -> Branches:
+        """Of our tree; a question for none ends the comparison. Raises NothingToDo likewise; BadRequest."""
+
+        def question(sync: _Sync, beat: Beat) -> tuple[merkle.Branch, ...]:
+            def go_on(done: int) -> None:
+                beat(done)
+                if sync.is_over:
+                    raise NothingToDo(_GIVEN_UP)
+
+            return sync.tree.branches(request.spans, go_on)
+
+        found = await self._ask(region, request.comparison, question)
+        if not request.spans and self._is_open(region, request.comparison):
+            await self._end(region)
+        return Branches(found)
+
+    def _is_open(self, region: RegionId, number: int) -> bool:
+        return region in self._syncs and self._syncs[region].id == number
+
+    async def _ask(self, region: RegionId, number: int, question: Callable[[_Sync, Beat], _T]) -> _T:
+        if not self._is_open(region, number):
+            raise NothingToDo(_GIVEN_UP)
+        sync = self._syncs[region]
         async with sync.lock:
+            found = await in_thread(lambda beat: question(sync, beat))
             sync.asked = trio.current_time()
-            found: Portion = await trio.to_thread.run_sync(answer, sync.state, request.wanted)
-            return SyncAnswer(found)
+            return found
 
     async def run(self) -> None:
         """Give up those that nobody asks for."""
         while True:
             await trio.sleep(_IDLE_S / 4)
             for region, sync in list(self._syncs.items()):
-                if trio.current_time() - sync.asked > _IDLE_S:
+                if trio.current_time() - sync.asked > _IDLE_S and not sync.lock.locked():
                     await self._end(region)
 
     async def _end(self, region: RegionId) -> None:
         sync = self._syncs.pop(region, None)
         if sync is not None:
+            sync.is_over = True
             async with sync.lock:
                 sync.stack.close()

@@ -66,11 +66,11 @@ class Replicating:
         return {region: one.progress for region, one in self._followed.items()}
 
     def sync(self, region: RegionId) -> None:
-        """Have a whole sync of a region; of everything, if it was found to differ. Raises NothingToDo: it is paused."""
+        """Have a whole sync of a region, which brings what was found to differ. Raises NothingToDo: it is paused."""
         followed = self._followed.get(region)
         if followed is None:
             raise NothingToDo("that region is not followed now: `dwd region resume` lets it go on")
-        followed.progress.whole, followed.progress.anew = True, bool(followed.progress.differing)
+        followed.progress.whole = True
         followed.turn.cancel()
 
     async def run(self) -> None:

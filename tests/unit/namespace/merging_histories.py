@@ -13,7 +13,7 @@ import msgspec
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
 from dwd.model.region import FOUNDER, RegionStanding
-from dwd.namespace import comparing, keys, merge_rows, merging
+from dwd.namespace import comparing, keys, merge_rows, merging, merkle
 from dwd.namespace.commands import (
     Link,
     MakeNode,
@@ -233,8 +233,9 @@ def _tokens(site: Site) -> set[bytes]:
     return {raw[at : at + TOKEN] for raw in contents for at in range(0, len(raw), TOKEN)} - {bytes(TOKEN)}
 
 
-def _digests(site: Site) -> comparing.Digests:
-    return comparing.digests(site.state, FOUNDER, lambda _: None)
+def _digests(site: Site) -> list[tuple[InodeNumber, bytes]]:
+    inodes = merkle.named(site.state, comparing.realms_of(site.state, FOUNDER), keys.table(b"I"), lambda _: None)
+    return [(inode.number, merkle.leaf(site.state, inode).digest) for inode in inodes]
 
 
 def run(choose: Choose, steps: int, number: int = 3) -> History:

@@ -14,7 +14,7 @@ from dwd.namespace.region_commands import Acked, EnterRegions, FoundRegions, Put
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Fetch, Merge, Piece, catch_up
+from dwd.namespace.sync_receiving import Doubts, Fetch, Merge, Piece, catch_up
 from tests.unit.namespace.volume import Volume
 
 GROUP = b"g" * 16
@@ -146,16 +146,21 @@ def fetched(origin: Site, site: Site, pieces: tuple[Piece, ...]) -> StoreData:
     return StoreData(site.segment(content), tuple(files))
 
 
+def copy_of(state: State) -> State:
+    """A snapshot."""
+    store = MemoryStore()
+    for key, value in state.store.range(b"", b"\xff"):
+        store.put(key, value)
+    return State(store)
+
+
 def sync(
-    origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None, *, anew: bool = False
+    origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None, doubts: Doubts | None = None
 ) -> bool:
     """A whole sync; after so many steps it is broken off. Says whether it came to its end; `told`: all steps."""
-    snapshot = State(MemoryStore())
-    for key, value in origin.rows().items():
-        snapshot.store.put(key, value)
-    snapshot.reload()
+    snapshot = copy_of(origin.state)
     answer: object = None
-    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot), anew=anew)
+    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot), doubts)
     for _ in range(steps):
         try:
             step = going.send(answer)  # type: ignore[arg-type]

@@ -55,9 +55,10 @@ class MemorySegments:
         self.lost: set[SegmentId] = set()
 
     async def write(
-        self, segment: SegmentId, buffer: bytearray, length: int, wanted: Protection, _: int = 0
+        self, segment: SegmentId, buffer: bytearray, length: int, wanted: Protection | None, _: int = 0
     ) -> Segment:
         """Keep the bytes."""
+        wanted = wanted or self.protection
         self.wanted.append(wanted)
         self.in_flight.add(segment)
         return replace(self._volume.segment(bytes(buffer[:length]), wanted), id=segment)

@@ -6,6 +6,8 @@ from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, Volum
 from dwd.model.inode import Inode
 from dwd.model.region import RealmId, RegionId, RegionStanding
 from dwd.namespace.commands import FileData, Shipped, Unlink
+from dwd.namespace.comparing import Look, Moment
+from dwd.namespace.merkle import Leaf
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Portion, Wanted
@@ -34,6 +36,7 @@ _PORTION: Final = Portion(
     (FileCopy(_INODE, ((b"user.x", b"y"),), ((0, 5, True),), 0, 5),),
     (Listing(_ROOT, ((b"n", InodeNumber(2)),), 0, 7),),
 )
+_MOMENT: Final = Moment(LogIndex(9), ((RegionId(1), LogIndex(3)),), (RealmId(0),))
 
 REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.JoinRegion(b"s" * 32, _VOLUME, "b", ("10.1.0.1:7420",), b"authority", witness=True),
@@ -55,6 +58,9 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.AskSessions((SessionId(b"s" * 16),)),
     wire.AskDigests(((RegionId(1), LogIndex(3)),)),
     wire.ConfirmRead(RealmId(0), 3, RegionId(1)),
+    wire.BeginComparing(),
+    wire.AskBranches(1 << 60, ((InodeNumber(16), 1),)),
+    wire.AskLeaves((_ROOT,), _MOMENT.position, with_paths=True),
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RegionAccepted(RegionId(2), b"g" * 16, 7, (_REGION,), (_REALM,)),
@@ -80,4 +86,7 @@ REGION_REPLIES: Final[list[PeerReply]] = [
     wire.SessionsThere((SessionId(b"s" * 16),)),
     wire.RealmDigests(((RealmId(0), b"d"),)),
     wire.ReadConfirmed(LogIndex(7)),
+    wire.ComparingBegun(1 << 60, 1, _MOMENT, (InodeNumber(9),)),
+    wire.Branches(((b"d", b""),)),
+    wire.Leaves(Look(_MOMENT, (Leaf(_ROOT, LogIndex(5), 0o100000, RealmId(0), b"d", b"c"),), ((_ROOT, b"/"),))),
 ]

@@ -161,7 +161,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v7.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v8.txt").read_text().splitlines()
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
@@ -195,6 +195,15 @@ def test_what_regions_say_has_only_grown() -> None:
     for name, absent in SINCE_7.items():
         decode = wire.decode_peer_reply if name == "Feed" else wire.decode_peer_request
         assert decode(bytes.fromhex(old[name])) == msgspec.structs.replace(examples[name], **absent)
+
+
+def test_what_version_7_says() -> None:
+    """All of it is said as it was, but for a field of a whole sync; what is new is sent to nobody who is older."""
+    before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (7, 8))
+    (grown,) = before - now
+    assert wire.decode_peer_request(bytes.fromhex(grown.removeprefix("AskSync "))) in REQUESTS
+    new = {line.split()[0] for line in now - before} - {"AskSync"}
+    assert {wire.protocol_of(request) for request in REQUESTS if type(request).__name__ in new} == {8}
 
 
 def test_heartbeats_have_only_grown() -> None:

@@ -1,86 +1,282 @@
-"""Regions compare what they show: what differs though both have the same changes is found, and copied anew."""
+"""Regions compare what they show, also while they change it: what differs is named, and only that is sent again."""
 
-from collections.abc import Callable
-from typing import cast
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, cast
 
 import attrs
+import pytest
 import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.geo.lagging import Staleness
+from dwd.model.errors import NothingToDo, ProtocolMismatch, Unreachable
+from dwd.model.ids import ROOT
 from dwd.model.region import ROOT_REALM, RegionId
-from dwd.namespace import comparing, keys, records
+from dwd.namespace import comparing
+from dwd.namespace.commands import Reap, SetAttributes, Unlink
 from dwd.namespace.state import State
-from dwd.ports import RegionCalls
-from dwd.services.metadata.snapshots import Beat, Snapshots
+from dwd.namespace.store import Store
+from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.region_comparing import Comparing
-from dwd.services.regions.region_pulling import Progress
-from dwd.wire.region_messages import AskDigests, RealmDigests
-from tests.unit.namespace import merging_sites
-from tests.unit.namespace.sites import Site, enter, found, ship, sync
+from dwd.services.regions.region_pulling import Compared, Progress, Way
+from dwd.services.regions.region_syncing import RegionSyncer
+from dwd.services.regions.region_telling import Telling
+from dwd.wire.peer_messages import PeerReply
+from dwd.wire.region_messages import (
+    AskBranches,
+    AskDigests,
+    AskLeaves,
+    AskSync,
+    BeginComparing,
+    BeginSync,
+    FetchFiles,
+    RegionRequest,
+)
+from tests.unit.namespace import divergence, merging_sites
+from tests.unit.namespace.sites import Site, copy_of, ship
+from tests.unit.services.regions.region_world import Region, Roomy, World
+
+if TYPE_CHECKING:
+    from dwd.services.consensus.consensus import Consensus
+    from dwd.services.files.space import SpaceKeeper
+    from dwd.services.metadata.metadata import Metadata
 
 
-@attrs.frozen
-class _Still:
-    """Snapshots of a state that nobody changes meanwhile."""
+@pytest.fixture(autouse=True)
+def _without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The clock would jump while one runs."""
 
-    state: State
+    async def at_once(function: Callable[..., object], *arguments: object, **_: object) -> object:
+        await trio.lowlevel.checkpoint()
+        return function(*arguments)
 
-    async def ask(self, question: Callable[[State, Beat], object]) -> object:
-        return question(self.state, lambda _: None)
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(trio.from_thread, "check_cancelled", lambda: None)
 
 
+async def _nothing(*_: object) -> None:
+    """There is nothing to wait for, or to keep."""
+
+
+@attrs.define(eq=False)
 class _Pair:
     """A home, a region that compares itself with it, and the calls between them."""
 
-    def __init__(self) -> None:
-        self.home = found()
-        self.away = enter("two", [self.home])
-        sync(self.home, self.away)
-        self.progress = Progress(Staleness(0.0))
+    home: State
+    away: State
+    before: Callable[[RegionRequest], None] = lambda _: None  # what happens while a question is on its way
+    progress: Progress = attrs.field(factory=lambda: Progress(Staleness(0.0)))
+    asked: list[RegionRequest] = attrs.field(factory=list)
+    mended: int = 0
+    telling: Telling = attrs.field(init=False)
 
-    def _of(self, site: Site) -> Comparing:
-        parts = (cast("Snapshots", _Still(site.state)), cast("RegionCalls", self))
-        return Comparing(site.state, *parts, lambda: {self.home.region: self.progress}, self._copy_anew)
+    def __attrs_post_init__(self) -> None:
+        self.telling = Telling(*self._parts(self.home))
 
-    def _copy_anew(self, _: RegionId) -> None:
-        sync(self.home, self.away, anew=True)
+    def _parts(self, state: State) -> tuple["Consensus", Callable[[], nullcontext[Store]]]:
+        consensus = SimpleNamespace(flush=_nothing, reads=SimpleNamespace(barrier=_nothing))
+        return cast("Consensus", consensus), lambda: nullcontext(copy_of(state).store)
 
-    async def ask(self, _: RegionId, request: AskDigests, __: float) -> tuple[RealmDigests, bytes]:
-        return await self._of(self.home).answer(self.away.region, request), b""
+    def service(self, state: State) -> Comparing:
+        metadata = cast("Metadata", SimpleNamespace(state=state, refresh=_nothing))
+        followed = {self.home.volume.region: self.progress}
+        return Comparing(metadata, Snapshots(*self._parts(state)), self, lambda: followed, self._mend)
+
+    def _mend(self, _: RegionId) -> None:
+        self.progress.whole, self.mended = True, self.mended + 1
+
+    async def ask(self, region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
+        await trio.sleep(0.1)
+        self.before(request)
+        self.asked.append(request)
+        reply = await self._answer(self.away.volume.region, request)
+        await trio.sleep(0.1)
+        return reply, b""
+
+    async def _answer(self, sender: RegionId, request: RegionRequest) -> PeerReply:
+        match request:
+            case BeginComparing():
+                return await self.telling.begin_comparing(sender)
+            case AskBranches():
+                return await self.telling.branches(sender, request)
+            case AskLeaves():
+                return await self.service(self.home).leaves(request)
+            case BeginSync():
+                return await self.telling.begin(sender, request)
+            case _:
+                assert isinstance(request, AskSync)
+                return await self.telling.answer(sender, request)
 
     async def run(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
-            await self._of(self.away).run()
+            await self.service(self.away).run()
+
+    @property
+    def compared(self) -> Compared:
+        assert self.progress.compared is not None, self.progress.uncompared
+        return self.progress.compared
+
+    async def sync(self, home: Site, away: Site) -> list[FetchFiles]:
+        """A whole one, as a daemon makes it; says which bytes travelled."""
+        there, here, fetched = Region(home, World()), Region(away, World()), []
+
+        async def ask(region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
+            if not isinstance(request, FetchFiles):
+                return await self.ask(region, request, timeout_s)
+            fetched.append(request)
+            reply, payload = await there.feeding.files(request)
+            return reply, bytes(payload)
+
+        parts = (here.metadata, here.segments, cast("SpaceKeeper", Roomy()), SimpleNamespace(ask=ask))
+        await RegionSyncer(Way(home.region, *parts, self.progress, lambda: 0), _nothing).run()
+        return fetched
 
 
-async def test_what_differs_in_silence_is_found_and_mended(autojump_clock: MockClock) -> None:
-    """Within the hour; a region that only lags does not differ."""
-    pair = _Pair()
-    number = pair.home.make(b"f").number
+@asynccontextmanager
+async def _each(seconds: float, step: Callable[[], object]) -> AsyncIterator[None]:
+    async def repeat() -> None:
+        while True:
+            await trio.sleep(seconds)
+            step()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(repeat)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def test_what_differs_in_silence_is_found_and_only_that_travels(autojump_clock: MockClock) -> None:
+    """Within the hour; and a comparison follows the sync."""
+    home, away, files = divergence.two_alike()
+    pair = _Pair(home.state, away.state)
     await pair.run(60)
-    assert not pair.progress.differing
-    ship(pair.home, pair.away)
-    await pair.run(60)
-    assert pair.progress.compared is not None
-    pair.away.store.put(keys.inode(number), records.INODE.encode(replace(pair.away.inode(number), uid=666)))
-    pair.away.restart()
+    assert [type(one) for one in pair.asked] == [BeginComparing, AskBranches, AskBranches]
+    divergence.other_bytes(away, files[3])
+    divergence.another_owner(away, files[4])
     await pair.run(3000)
-    assert pair.away.view() != pair.home.view()
+    assert not pair.compared.paths
     await pair.run(600)
-    assert set(pair.progress.differing) == {ROOT_REALM}
-    assert pair.away.view() == pair.home.view()
-    await pair.run(3600)
-    assert not pair.progress.differing
+    assert (pair.compared.paths, pair.progress.whole) == ((f"/{files[3]}", f"/{files[4]}"), True)
+    (fetched,) = await pair.sync(home, away)
+    assert ([file.number for file in fetched.files], fetched.length) == ([files[3]], home.inode(files[3]).size)
+    assert away.view() == home.view()
+    await pair.run(20)
+    assert (pair.compared.paths, pair.mended) == ((), 1)
 
 
-def test_where_all_write_every_region_counts() -> None:
+async def test_what_a_sync_has_not_mended_is_tried_once_an_hour(autojump_clock: MockClock) -> None:
+    """And stays a finding."""
+    home, away, files = divergence.two_alike()
+    pair = _Pair(home.state, away.state)
+    divergence.another_owner(away, files[0])
+    await pair.run(20)
+    await pair.sync(home, away)
+    divergence.another_owner(away, files[0])
+    await pair.run(3000)
+    assert (pair.compared.paths, pair.mended) == ((f"/{files[0]}",), 1)
+    await pair.run(700)
+    assert pair.mended == 2
+
+
+async def test_a_comparison_is_broken_off_at_any_question(autojump_clock: MockClock) -> None:
+    """It says why, and the next comes to the same. What is gone here is named as it is called there."""
+    for broken in range(5):
+        home, away, files = divergence.two_alike()
+        divergence.gone(away, files[0])
+        pair = _Pair(home.state, away.state)
+
+        def cut(_: RegionRequest, pair: _Pair = pair, broken: int = broken) -> None:
+            if len(pair.asked) == broken:
+                raise Unreachable("the wire is cut")
+
+        pair.before = cut
+        await pair.run(15)
+        assert (pair.progress.uncompared, pair.mended) == ("the wire is cut", 0)
+        pair.before = lambda _: None
+        await pair.run(15)
+        assert (pair.compared.paths, pair.progress.uncompared) == (("/", f"/{files[0]}"), "")
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_a_region_that_never_rests_is_compared(autojump_clock: MockClock, seed: int) -> None:
+    """It always lacks something. The name of what is to go is in a directory that is left out, and goes too."""
+    home, away, files = divergence.two_alike()
+    pair, draw, names = _Pair(home.state, away.state), random.Random(seed), list[bytes]()
+    extra = divergence.one_too_many(away, ROOT).differing - {ROOT}
+
+    def work() -> None:
+        names.append(b"new %d" % home.next_number)
+        home.make(names[-1])
+        home.write(draw.choice(files[:3]), draw.randrange(20), b"x")
+        if len(names) > 2:
+            home.do(Unlink(ROOT, names.pop(draw.randrange(3))))
+            home.do(Reap(tuple(home.state.orphans())))
+
+    await pair.run(9)
+    async with _each(0.11, work), _each(0.15, lambda: ship(home, away, draw.randint(2, 5))):
+        await pair.run(4)
+    assert pair.compared.verdict.differing == extra
+    assert pair.compared.verdict.left_out
+    ship(home, away)
+    await pair.sync(home, away)
+    assert away.view() == home.view()
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_where_all_write_it_is_named_and_nothing_is_overwritten(autojump_clock: MockClock, seed: int) -> None:
+    """Three regions make, change and remove files, and hear of it late: none of that is taken for a difference."""
+    eu, us, _ = three = merging_sites.sites(3)
+    draw, odd = random.Random(seed), merging_sites.make(eu, b"odd", 1)
+    merging_sites.exchange(three, 1)
+    us.state.put_inode(replace(us.state.inode(odd), uid=666))
+    pair = _Pair(eu.state, us.state)
+
+    def work() -> None:
+        site, name, now = draw.choice(three), draw.choice([b"a", b"b", b"c"]), round(trio.current_time() * 1000)
+        entry = site.state.find_entry(ROOT, name)
+        if entry is None:
+            merging_sites.make(site, name, now)
+        else:
+            site.do(Unlink(ROOT, name) if draw.randrange(2) else SetAttributes(entry.number, 0o600), now)
+        for _ in range(3):
+            one, other = draw.sample(three, 2)
+            one.fetch(other, now, 4)
+
+    await pair.run(9)
+    async with _each(0.07, work):
+        await pair.run(5)
+    assert (pair.compared.paths, pair.mended) == (("/odd",), 0)
+
+
+async def test_why_it_is_not_compared_is_said(autojump_clock: MockClock) -> None:
+    """Changes that do not come; a home that knows no tree."""
+    home, away, _ = divergence.two_alike()
+    home.make(b"never shipped")
+    pair = _Pair(home.state, away.state)
+    await pair.run(100)
+    assert pair.progress.uncompared.startswith("changes of region one do not come")
+
+    def older(_: RegionRequest) -> None:
+        raise ProtocolMismatch("it speaks protocol version 7")
+
+    pair.before = older
+    await pair.run(20)
+    assert (pair.progress.uncompared, pair.progress.compared) == ("it speaks protocol version 7", None)
+
+
+async def test_an_older_region_is_answered_when_all_is_even(autojump_clock: MockClock) -> None:
     """Two are even when they have the same of each other, and of every third."""
     eu, us, _ = three = merging_sites.sites(3)
+    service = _Pair(eu.state, us.state).service(eu.state)
     for maker, hearer in ((0, 2), (1, 2), (2, 0), (2, 1)):
         merging_sites.make(three[maker], b"%d %d" % (maker, hearer), 1)
         three[hearer].fetch(three[maker], 1)
-        assert not comparing.is_even(eu.state, us.number, comparing.position(us.state))
+        with pytest.raises(NothingToDo):
+            await service.digests(us.number, AskDigests(comparing.moment(us.state, eu.number).position))
         merging_sites.exchange(three, 1)
-        assert comparing.is_even(eu.state, us.number, comparing.position(us.state))
+        answer = await service.digests(us.number, AskDigests(comparing.moment(us.state, eu.number).position))
+        assert [realm for realm, _ in answer.digests] == [ROOT_REALM]
