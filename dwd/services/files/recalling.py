@@ -27,6 +27,7 @@ from dwd.namespace.outcomes import Outcome
 from dwd.namespace.records import LeaseRecord, LeaseStanding
 from dwd.namespace.sessions import find_session
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.metadata.routing import Asked
 from dwd.services.timing.delays import DELAYS, Delaying
 from dwd.wire.messages import LeasesRecalled, Push
 
@@ -92,21 +93,28 @@ class Recalling:
         stamp: int = 0,
     ) -> None:
         """As Metadata.submit, when no lease is in the way. Nothing is withdrawn: a copy may be in a log already."""
-
-        def heard(outcome: Outcome) -> None:
-            if outcome == leases.LEASED:
-                self._wait(obstacles, submit)  # a lease came between: these are few
-            else:
-                done(outcome)
-
-        def submit() -> None:
-            self._metadata.submit(operation, heard, session=session, request=request, answered=answered, stamp=stamp)
-
-        obstacles = partial(self._in_the_way, session, operation)
-        if not stamp and obstacles():
-            self.when_clear(obstacles, submit)  # the log would say the same
+        asked = Asked(operation, session, request, answered, stamp=stamp)
+        if not stamp and self._in_the_way(asked):  # the log would say the same
+            self.when_clear(partial(self._in_the_way, asked), partial(self._submit, asked, done))
         else:
-            submit()
+            self._submit(asked, done)
+
+    def _submit(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """No closures that name each other: only the collector would free them, and all that a request holds."""
+        self._metadata.submit(
+            asked.operation,
+            partial(self._heard, asked, done),
+            session=asked.session,
+            request=asked.request,
+            answered=asked.answered,
+            stamp=asked.stamp,
+        )
+
+    def _heard(self, asked: Asked, done: Callable[[Outcome], None], outcome: Outcome) -> None:
+        if outcome == leases.LEASED:  # a lease came between: these are few
+            self._wait(partial(self._in_the_way, asked), partial(self._submit, asked, done))
+        else:
+            done(outcome)
 
     def when_clear(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
         """Recall leases, and call `go_on` in a turn in which there is none. Raises Overloaded."""
@@ -138,11 +146,11 @@ class Recalling:
                 with trio.move_on_after(_LOOK_S if self._waiting or self._recalls else math.inf):
                     await self._changed.wait()
 
-    def _in_the_way(self, session: SessionId, operation: Operation) -> set[LeaseId]:
+    def _in_the_way(self, asked: Asked) -> set[LeaseId]:
         state = self._metadata.state
         if not leases.table(state).by_id:
             return set()
-        return leases.obstacles(state, session, leases.touched(state, operation), to_write=True)
+        return leases.obstacles(state, asked.session, leases.touched(state, asked.operation), to_write=True)
 
     def _wait(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
         known = obstacles()

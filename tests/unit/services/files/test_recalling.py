@@ -1,5 +1,6 @@
 """Who waits for a lease, what its holder is told, and after how long it is revoked."""
 
+import weakref
 from collections.abc import AsyncIterator, Callable
 from typing import cast
 
@@ -169,3 +170,16 @@ async def test_those_who_wait_are_bounded(
     numbers = {"request": RequestNumber(999), "answered": RequestNumber(0)}
     node.recalling.submit(ReturnLeases((lease,)), lambda _: None, session=A, **numbers)
     assert await node.removed_after() < 0.05
+
+
+def test_a_change_that_has_its_outcome_is_freed_without_the_collector() -> None:
+    """A cycle for each request kept all that it held until the collector came, and made that come more often."""
+
+    def done(_: Outcome) -> None:
+        """As a connection's: it holds the request."""
+
+    node, kept = Node(), weakref.ref(done)
+    numbers = {"request": RequestNumber(1000), "answered": RequestNumber(0)}
+    node.recalling.submit(Unlink(node.volume.folder, b"f"), done, session=B, **numbers)
+    del done
+    assert kept() is None
