@@ -1,9 +1,11 @@
 """Rows that changed lately, newer than those of a file: a map whose keys are put in order when a range is asked for.
 
 Most rows are never asked for by range before they are in the file. So order is made late, and of many keys at once:
-kept at every change it was a tenth of what a command costs. Keys never leave; a removed row is a None.
+kept at every change it was a tenth of what a command costs. And only in the tables (first bytes) that are asked for:
+small ones are looked at each second. Keys never leave; a removed row is a None.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from heapq import merge
 from itertools import islice
@@ -11,38 +13,35 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-_RUN_ROWS: Final = 512  # sorted at a time: no other thread runs meanwhile, and that is 0.3 ms
+_RUN_ROWS: Final = 24_576  # sorted at a time, so most batches whole: 4 ms, of the 5 that any thread may run alone
 
 
 class RowOverlay:
     """One batch. Only its owner's thread may change it or ask for ranges; in_order() is for any."""
 
     def __init__(self) -> None:
-        self.rows: Final[dict[bytes, bytes | None]] = {}  # for reading
+        self.rows: Final[dict[bytes, bytes | None]] = {}  # its owner sets them
         self._ordered: SortedList[bytes] = SortedList()
-        self._unordered: list[bytes] = []  # the other keys
+        self._unordered: defaultdict[bytes, list[bytes]] = defaultdict(list)  # by table
+        self._seen = 0  # so many keys are in these two: the first of `rows`, which keeps them as they came
 
     def __len__(self) -> int:
         return len(self.rows)
 
-    def put(self, key: bytes, value: bytes | None) -> None:
-        """Set a row."""
-        if key not in self.rows:
-            self._unordered.append(key)
-        self.rows[key] = value
-
     def page(self, start: bytes, end: bytes, rows_max: int, *, reverse: bool) -> list[tuple[bytes, bytes | None]]:
         """The first rows of [start, end), or the last ones from the end backwards."""
-        if self._unordered:
-            self._ordered.update(self._unordered)
-            self._unordered.clear()
+        for key in islice(reversed(self.rows), len(self.rows) - self._seen):
+            self._unordered[key[:1]].append(key)
+        self._seen = len(self.rows)
+        for table in [table for table in self._unordered if start[:1] <= table < end]:
+            self._ordered.update(self._unordered.pop(table))
         keys = self._ordered.irange(start, end, (True, False), reverse=reverse)
         return [(key, self.rows[key]) for key in islice(keys, rows_max)]
 
     def in_order(self) -> Iterator[tuple[bytes, bytes | None]]:
         """All rows by key, for a file that takes them quickest so."""
-        rows = iter(self.rows.items())
-        runs: list[list[tuple[bytes, bytes | None]]] = []
-        while run := sorted(islice(rows, _RUN_ROWS)):
+        keys = iter(self.rows)
+        runs: list[list[bytes]] = []
+        while run := sorted(islice(keys, _RUN_ROWS)):
             runs.append(run)
-        return merge(*runs)
+        return ((key, self.rows[key]) for key in merge(*runs))

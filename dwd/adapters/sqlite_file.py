@@ -59,6 +59,7 @@ _SCHEMA: Final = (
 _GET: Final = "SELECT v FROM kv WHERE k = ?"
 _PAGE: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k LIMIT ?"
 _PAGE_REVERSE: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k DESC LIMIT ?"
+_KEYS: Final = "SELECT k FROM kv WHERE k >= ? AND k < ? LIMIT ?"
 _COUNT: Final = "SELECT count(*) FROM (SELECT 1 FROM kv WHERE k >= ? AND k < ? LIMIT ?)"
 _META: Final = "SELECT v FROM meta WHERE k = ?"
 _SET_META: Final = "REPLACE INTO meta VALUES (?, ?)"
@@ -148,6 +149,13 @@ class SqliteFile:
         except SQL_ERRORS as error:
             raise _fault(self._path, error) from error
         return [(key, unseal(self._path, key, sealed)) for key, sealed in found]
+
+    def keys(self, start: bytes, end: bytes, most: int) -> list[bytes]:
+        """So many keys of [start, end) at most; their rows are not looked at."""
+        try:
+            return [key for (key,) in self._rows.execute(_KEYS, (start, end, most)).fetchall()]
+        except SQL_ERRORS as error:
+            raise _fault(self._path, error) from error
 
     def count(self, start: bytes, end: bytes, most: int) -> int:
         """How many rows of [start, end) there are, up to `most`: 100,000 are counted in some milliseconds."""

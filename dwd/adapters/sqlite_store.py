@@ -7,7 +7,8 @@ with its log index, or not at all; what a crash takes from memory, the log puts 
 A read asks four places, the newest first: `pending` (changed since the last flush), `flushed` (the batch
 of the last flush: being written, and afterwards kept as a cache until the next one), the cache of rows
 read, the file. A removed key is a None in the first two, and hides the places behind. The cache never
-holds a key of the first two: put() and delete() discard it there.
+holds a key of the first two: put() and delete() discard it there. The file is not asked for a name that
+the filter knows to be nowhere.
 """
 
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, Self
 
+from dwd.adapters.name_filter import NameFilter
 from dwd.adapters.row_cache import RowCache
 from dwd.adapters.row_overlay import RowOverlay
 from dwd.adapters.sqlite_file import SqliteFile
@@ -47,6 +49,7 @@ class SqliteStore:
         self._pending_bytes = 0
         self._flushed = RowOverlay()
         self._cache = RowCache(_CACHE_BYTES)
+        self._names = NameFilter(file.keys, ())
         self._flush = _Flush.NONE
         self._flush_index = self._applied = self._durable = file.applied_index
         self._inside_batch = False
@@ -93,26 +96,38 @@ class SqliteStore:
 
     def get(self, key: bytes) -> bytes | None:
         """The value, or None."""
-        value: bytes | None
         if key in self._pending.rows:
-            value = self._pending.rows[key]
-        elif key in self._flushed.rows:
-            value = self._flushed.rows[key]
-        elif key in self._cache:
-            value = self._cache.recall(key)
-        else:
-            self._file_reads += 1
-            value = self._file.get(key)
-            self._cache.remember(key, value)
+            return self._pending.rows[key]
+        if key in self._flushed.rows:
+            return self._flushed.rows[key]
+        if self._names.lacks(key):
+            return None
+        if key in self._cache:
+            return self._cache.recall(key)
+        self._file_reads += 1
+        value = self._file.get(key)
+        self._cache.remember(key, value)
+        if value is None:
+            self._names.missed(key)
         return value
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Set a value."""
-        self._change(key, value, len(value))
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Set a value; None removes it."""
+        rows = self._pending.rows
+        self._inside_batch = True
+        if key in rows:
+            self._pending_bytes += len(value or b"") - len(rows[key] or b"")
+        else:
+            self._pending_bytes += len(key) + len(value or b"")
+            self._cache.discard(key)
+            self._names.add(key)
+        rows[key] = value
+        if self._collected is not None:
+            self._collected[key] = value
 
     def delete(self, key: bytes) -> None:
         """Remove a key; one that is not there is no error."""
-        self._change(key, None, 0)
+        self.put(key, None)
 
     def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
         """Rows with start <= key < end in key order, at most `limit` of them (0: all)."""
@@ -133,7 +148,7 @@ class SqliteStore:
 
     def mark_applied(self, index: LogIndex) -> None:
         """Say that every effect of the commands up to `index` has been put: a batch may end here."""
-        invariant(index >= self._applied, "K1", f"commands are applied in order: {index} after {self._applied}")
+        invariant(index >= self._applied, "K1", ("applied out of order", index, self._applied))
         self._applied = index
         self._inside_batch = False
 
@@ -144,6 +159,8 @@ class SqliteStore:
         if self._applied == self._durable:
             return False
         self._flushed, self._pending, self._pending_bytes = self._pending, RowOverlay(), 0
+        if self._names.is_spent:
+            self._names = NameFilter(self._file.keys, self._flushed.rows)
         self._flush_index = self._applied
         self._flush = _Flush.BEGUN
         return True
@@ -182,6 +199,7 @@ class SqliteStore:
         invariant(self._flush is _Flush.REPLACED, "K2", f"a replacement ends after it was written: {self._flush}")
         self._pending, self._pending_bytes, self._flushed = RowOverlay(), 0, RowOverlay()
         self._cache = RowCache(_CACHE_BYTES)
+        self._names = NameFilter(self._file.keys, ())
         self._applied = self._durable = self._flush_index
         self._inside_batch = False
         self._flush = _Flush.NONE
@@ -207,19 +225,6 @@ class SqliteStore:
             flushes=self._flushes,
             flushed_rows=self._flushed_rows,
         )
-
-    def _change(self, key: bytes, value: bytes | None, length: int) -> None:
-        rows = self._pending.rows
-        self._inside_batch = True
-        if key in rows:
-            before = rows[key]
-            self._pending_bytes += length - (len(before) if before else 0)
-        else:
-            self._pending_bytes += len(key) + length
-            self._cache.discard(key)
-        self._pending.put(key, value)
-        if self._collected is not None:
-            self._collected[key] = value
 
     def _walk(self, start: bytes, end: bytes, rows_max: int, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Page by page, each begun past the last key of the one before: what changed meanwhile cannot confuse it."""
