@@ -8,7 +8,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 
 
-class Done(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class Done(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
     """It happened. `inodes` are those that it touched, as they are now; the one that it is about comes first."""
 
     inodes: tuple[Inode, ...] = ()
@@ -35,7 +35,7 @@ _decoder = msgspec.msgpack.Decoder(_Box)
 
 def pack_outcome(outcome: Outcome) -> bytes:
     """Encode for table Q."""
-    return _encoder.encode(_Box(outcome))
+    return _encoder.encode((outcome,))  # as a _Box
 
 
 def unpack_outcome(raw: bytes) -> Outcome:

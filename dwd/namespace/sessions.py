@@ -31,8 +31,10 @@ FORGET_LEAST = 32  # outcomes dropped at once
 
 def find_session(state: State, session: SessionId) -> SessionRecord | None:
     """The record of a session, or None."""
-    raw = state.store.get(keys.session(session))
-    return None if raw is None else records.SESSION.decode(raw)
+    record = state.known_sessions.get(session)
+    if record is None and (raw := state.store.get(keys.session(session))) is not None:
+        record = state.known_sessions[session] = records.SESSION.decode(raw)
+    return record
 
 
 def all_know_leases(state: State) -> bool:
@@ -53,7 +55,7 @@ def open_session(state: State, op: OpenSession) -> Done:
     else:
         record = replace(known, changed=state.index, node=op.node)
     if known is None or known.node != op.node:
-        state.put_session(keys.session(op.session), record)
+        state.put_session(op.session, record)
     return Done()
 
 
@@ -64,6 +66,7 @@ def close_session(state: State, op: CloseSession) -> Done:
     for key in (*rows, keys.session(op.session)):
         state.delete(key)
     state.newest_requests.pop(op.session, None)
+    state.known_sessions.pop(op.session, None)
     return Done()
 
 
@@ -76,7 +79,7 @@ def take_numbers(state: State, op: TakeNumbers) -> Done:
     end = InodeNumber(op.number + op.count)
     state.volume.next_number = end
     lent = replace(record, changed=state.index, next_number=op.number, numbers_end=end)
-    state.put_session(keys.session(state.session), lent)
+    state.put_session(state.session, lent)
     return Done(value=op.number)
 
 
@@ -88,7 +91,7 @@ def use_number(state: State, number: InodeNumber) -> None:
     if record is None or not record.next_number <= number < record.numbers_end:
         raise NamespaceRefusal(errno.ESTALE)
     used = replace(record, changed=state.index, next_number=InodeNumber(number + 1))
-    state.put_session(keys.session(state.session), used)
+    state.put_session(state.session, used)
 
 
 def _kept(state: State, session: SessionId, first: RequestNumber, end: RequestNumber) -> list[bytes]:
@@ -149,13 +152,11 @@ def remember(state: State, command: Command, outcome: Outcome) -> None:
     record = find_session(state, command.session)
     if record is None:
         return
-    state.put_outcome(keys.outcome(command.session, command.request), pack_outcome(outcome))
-    state.newest_requests[command.session] = max(command.request, _newest(state, command.session))
-    first = RequestNumber(min(command.answered, command.request - 1) + 1)
+    state.put(keys.outcome(command.session, command.request), pack_outcome(outcome))
+    if command.request > _newest(state, command.session):
+        state.newest_requests[command.session] = command.request
+    first = command.answered + 1 if command.answered < command.request else command.request
     if first - record.first_kept >= FORGET_LEAST:
-        for key in _outcomes(state, command.session, record.first_kept, first):
+        for key in _outcomes(state, command.session, record.first_kept, RequestNumber(first)):
             state.delete(key)
-        state.put_session(
-            keys.session(command.session),
-            replace(record, changed=state.index, first_kept=first),
-        )
+        state.put_session(command.session, replace(record, changed=state.index, first_kept=first))

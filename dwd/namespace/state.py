@@ -55,6 +55,7 @@ class State:
         self.weak_segments = 0  # rises when one comes with less than it is meant to have; no command reads it
         self.policies_set = 0  # rises with each; no command reads it
         self.newest_requests: dict[SessionId, RequestNumber] = {}  # derived from table Q, as far as it was asked for
+        self.known_sessions: dict[SessionId, SessionRecord] = {}  # derived from table M, likewise
         self._converting: set[InodeNumber] | None = None  # derived from table J
         self._bare: dict[InodeNumber, int] = {}  # derived: in front of which offset no extent of an orphan is left
         self.known_realms: dict[RealmId, RealmRecord] | None = None  # derived from table H: see region_rows.py
@@ -69,6 +70,7 @@ class State:
     def reload(self) -> None:
         """Another state has taken the place of the one in the store: forget what was derived from that."""
         self.newest_requests.clear()
+        self.known_sessions.clear()
         self._converting = None
         self._bare.clear()
         self.known_realms = self.known_leases = None
@@ -434,17 +436,14 @@ class State:
         """Keep it."""
         self.put(keys.newest_epoch(node), records.NEWEST_EPOCH.encode(NewestEpochRecord(self.index, epoch)))
 
-    # Sessions and what their requests came to
+    # Sessions
 
     def sessions(self) -> Iterator[tuple[SessionId, SessionRecord]]:
         """All that are open: of mounts, and of daemons."""
         for key, raw in self.store.range(*keys.table(b"M")):
             yield SessionId(key[1:]), records.SESSION.decode(raw)
 
-    def put_session(self, key: bytes, record: SessionRecord) -> None:
+    def put_session(self, session: SessionId, record: SessionRecord) -> None:
         """Keep a session."""
-        self.put(key, records.SESSION.encode(record))
-
-    def put_outcome(self, key: bytes, packed: bytes) -> None:
-        """Keep what a request came to."""
-        self.put(key, packed)
+        self.known_sessions[session] = record
+        self.put(keys.session(session), records.SESSION.encode(record))

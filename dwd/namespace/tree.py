@@ -4,6 +4,8 @@ import errno
 import stat
 from typing import Final
 
+from msgspec.structs import replace
+
 from dwd.model.checks import invariant
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
@@ -40,12 +42,9 @@ def _free_name(state: State, parent: InodeNumber, name: bytes) -> Inode:
 
 def change_directory(state: State, directory: Inode, entries: int, links: int = 0) -> Inode:
     """Count entries and subdirectories that came or went."""
-    return state.change(
-        directory,
-        size=directory.size + entries,
-        links=directory.links + links,
-        mtime=state.time,
-        ctime=state.time,
+    size, now = directory.size + entries, state.time
+    return state.put_inode(
+        replace(directory, changed=state.index, size=size, links=directory.links + links, mtime=now, ctime=now)
     )
 
 
