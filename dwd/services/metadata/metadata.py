@@ -105,7 +105,7 @@ class Metadata:
         """
         if self._router is None or not (session or self._session or not self._consensus.alone):
             asked = Asked(operation, session, request, answered, stamp=stamp)
-            self._consensus.submit(self._command(asked), done)
+            self._consensus.submit(self._command(asked, self._clock.now_ns()), done)
         elif session:
             self._ask(Asked(operation, session, request, answered, stamp=stamp), done, bounded=True)
         else:
@@ -140,9 +140,15 @@ class Metadata:
         Raises:
             NotLeader, Overloaded: none of them is in it.
         """
-        self._consensus.propose([self._command(one) for one in asked], awaited_by)
+        self._consensus.propose(list(map(self._command, asked, self._times(len(asked)))), awaited_by)
 
-    def _command(self, asked: Asked) -> Command:
+    def _times(self, count: int) -> list[int]:
+        """Each later than the one before, as far as the clock is; between two looks, for one takes microseconds."""
+        first = self._clock.now_ns()
+        last = first if count == 1 else self._clock.now_ns()
+        return [min(first + place, last) for place in range(count)]
+
+    def _command(self, asked: Asked, now: int) -> Command:
         """An operation with what its leader chooses."""
         operation = asked.operation
         if isinstance(operation, MakeNode) and not self._may_be_lent(operation.number):
@@ -153,7 +159,6 @@ class Metadata:
             operation = replace(operation, number=self._new_numbers(operation.count))
         elif isinstance(operation, TakeLease):
             operation = replace(operation, first=self._new_numbers(operation.count))
-        now = self._clock.now_ns()
         self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
         if self._time - now > _STANDSTILL_NS_MAX:  # some clock was wrong: rather one step back than one time for hours
             self._time = max(now, self.state.volume.clock)

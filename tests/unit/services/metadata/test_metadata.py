@@ -1,10 +1,13 @@
 """The time that a leader gives its commands."""
 
 import attrs
+import pytest
 
+from dwd.model.ids import RequestNumber, SessionId
 from dwd.model.units import NS_PER_S
 from dwd.namespace.commands import Command, OpenEpoch
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.metadata.routing import Asked
 from tests.unit.services.ensemble import Ensemble
 
 NOW = 1_000_000 * NS_PER_S
@@ -40,3 +43,31 @@ async def test_a_clock_that_was_far_ahead_does_not_stop_the_time(ensemble: Ensem
     assert await logged_at(NOW - 30 * NS_PER_S) == NOW + 2
     metadata.state.volume.clock = NOW + HOURS  # among regions, what is later must have the later time
     assert await logged_at(NOW) == NOW + HOURS
+
+
+@attrs.define
+class RunningClock:
+    """It goes on by so much between two looks."""
+
+    step: int
+    looks: int = 0
+
+    def now_ns(self) -> int:
+        """Later each time."""
+        self.looks += 1
+        return NOW + (self.looks - 1) * self.step
+
+
+@pytest.mark.parametrize(("step", "offsets"), [(1000, [0, 1, 2, 3]), (2, [0, 1, 2, 2]), (0, [0, 0, 0, 0])])
+async def test_commands_that_are_logged_together_cost_two_looks_at_the_clock(
+    ensemble: Ensemble, step: int, offsets: list[int]
+) -> None:
+    """Each has a time of its own, so that it is seen as a change; none is ahead of the clock."""
+    await ensemble.make(1)
+    first, clock = ensemble.machines[1], RunningClock(step)
+    assert first.state is not None
+    times: list[int] = []
+    first.running.on_applied.append(lambda command, _: times.append(command.time - NOW))
+    asked = Asked(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))
+    Metadata(first.running, first.state, clock).log([asked] * 4)
+    assert (times, clock.looks) == (offsets, 2)
