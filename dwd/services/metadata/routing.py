@@ -33,6 +33,7 @@ _OUTSTANDING_MAX: Final = 20_000  # refuse; at half of it whoever can waits
 _OUTSTANDING_BYTES_MAX: Final = 64 * MIB  # the same; a few times what a leader takes in a second
 _AGAIN_S: Final = 5.0  # without an outcome: it is sent once more
 _LOOK_S: Final = 0.25  # while something is under way, and so long behind it
+_TOGETHER_S: Final = 0.001  # of waits that end so near each other the longest is told: it covers the rest
 _FRAME_OPERATIONS_MAX: Final = 512
 _FRAME_BYTES_MAX: Final = 4 << 20  # of what may be long in operations
 _LEAST_BYTES: Final = 1024  # counted for any operation: names and links are shorter
@@ -124,6 +125,7 @@ class Router:
         self._bytes = 0  # of what is outstanding
         self._fresh: list[_Outstanding] = []
         self._convoys = Convoys[_Outstanding](lambda one: one.weight)
+        self._told = (math.inf, -math.inf)  # when the wait that was told last began, and ended
         self._wake = trio.Event()
         self._rests = False  # run() waits to be woken: nothing was under way for a while
         self._eased = trio.Event()  # replaced when somebody has to wait for it
@@ -155,7 +157,8 @@ class Router:
         Raises:
             Overloaded: too many wait already, and this one is `bounded`.
         """
-        known = self._outstanding.get(asked.key)
+        key = asked.key
+        known = self._outstanding.get(key)
         if known is not None:
             known.waiting.append(done)
             return
@@ -164,7 +167,7 @@ class Router:
             waits = f"{len(self._outstanding)} operations of {self._bytes} bytes wait for the leader"
             raise Overloaded(f"{waits}; see `dwd node ls` whether one leads, and try again later")
         one = _Outstanding(asked, [done], weight, trio.current_time(), TRACE.get())
-        self._outstanding[asked.key] = one
+        self._outstanding[key] = one
         self._bytes += weight
         if asked.stamp:
             self._convoys.add(asked.session, one)
@@ -184,7 +187,8 @@ class Router:
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """Our own apply has come to this command."""
-        self._end(_key(command.session, command.request, command.operation), outcome)
+        if self._outstanding:
+            self._end(_key(command.session, command.request, command.operation), outcome)
 
     def _end(self, key: tuple[SessionId, RequestNumber], outcome: Outcome) -> None:
         one = self._outstanding.pop(key, None)
@@ -192,11 +196,17 @@ class Router:
             self._bytes -= one.weight
             if one.asked.stamp and self._convoys.end(one.asked.session, one):
                 self._wake.set()
-            self._group.waited(trio.current_time() - one.since)
-            if not self.is_full:
+            self._tell_wait(one.since)
+            if not (self._eased.is_set() or self.is_full):
                 self._eased.set()
             for done in one.waiting:
                 done(outcome)
+
+    def _tell_wait(self, since: float) -> None:
+        now = trio.current_time()
+        if since < self._told[0] or now - self._told[1] > _TOGETHER_S:
+            self._told = (since, now)
+            self._group.waited(now - since)
 
     def send_again(self) -> None:
         """Our state was replaced, and what was applied meanwhile was not told: what has no outcome goes out anew."""

@@ -30,9 +30,12 @@ class Group:
     term: Term
     leads: bool = False
     applied_term: Term = ANYBODYS
+    waits: list[float] = attrs.Factory(list)
 
     def waited(self, seconds: float, *, still: bool = False) -> None:
-        """Nobody asks here what was slow."""
+        """Note those that have ended."""
+        if not still:
+            self.waits.append(seconds)
 
 
 @attrs.define
@@ -349,3 +352,17 @@ async def test_what_a_mount_has_answered_itself_keeps_its_order(autojump_clock: 
         plant.apply(second)
         await trio.sleep(0.001)
     assert [sent for _, sent in plant.wire.sent] == [[first, second], [other], [first, second], [second], [third]]
+
+
+async def test_of_waits_that_end_together_the_longest_is_told(autojump_clock: trio.testing.MockClock) -> None:
+    """Hundreds end in one turn, and each would push an older delay out of what is kept for `dwfs why-slow`."""
+    plant = Plant()
+    asked: list[Asked] = []
+    for number in range(1, 5):
+        asked.append(plant.ask(number))
+        await trio.sleep(1)
+    for one in (asked[1], asked[2], asked[0]):
+        plant.apply(one)
+    await trio.sleep(1)
+    plant.apply(asked[3])
+    assert plant.group.waits == [3, 4, 2]
