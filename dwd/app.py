@@ -205,7 +205,7 @@ async def _tell_problems(node: Node) -> None:
             _log.warning("%s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
         for symptom in gone:
             _log.info("over: %s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
-        await trio.sleep(_TOLD_EVERY_S)
+        await next_beat(_TOLD_EVERY_S)  # with health's own look: each has all bricks measured, unless they just were
 
 
 async def _give_back_memory() -> None:

@@ -290,4 +290,5 @@ class Durability:
             with until_next_beat(_FLUSH_S):
                 await self._flush_wanted.wait()
             self._flush_wanted = trio.Event()
-            await self.flush()
+            if self._store.applied_index != self._store.durable_index:  # else it would take the loop a turn for nothing
+                await self.flush()

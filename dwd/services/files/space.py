@@ -113,7 +113,7 @@ class SpaceKeeper:
         while True:
             with until_next_beat(_PERIOD_S):
                 await self._asked.wait()
-            self._asked = trio.Event()
+            self._asked, self._asked_at = trio.Event(), trio.current_time()  # who asks at this beat is served, too
             await self.measure()
 
     async def measure(self) -> None:

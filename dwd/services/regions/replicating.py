@@ -20,6 +20,7 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
 from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.services.segments.segments import Segments
+from dwd.services.timing.beats import next_beat
 
 _CONFIRM_S: Final = 1.0  # between two words of what we have seen of active-active realms
 
@@ -93,7 +94,7 @@ class Replicating:
     async def _confirm(self) -> None:
         """Others remember what we may not have seen: say so when we change nothing ourselves."""
         while True:
-            await trio.sleep(_CONFIRM_S)
+            await next_beat(_CONFIRM_S)
             if merging.owes_word(self._metadata.state):
                 with suppress(DwError):
                     await self._metadata.perform(Confirm())
