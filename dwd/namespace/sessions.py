@@ -37,8 +37,11 @@ def find_session(state: State, session: SessionId) -> SessionRecord | None:
     return record
 
 
-def all_know_leases(state: State) -> bool:
-    """Whether no node would stop at a command of leases: one that has never been started may be of any version."""
+def no_node_is_older(state: State) -> bool:
+    """Whether all know the commands that came with DAEMON_LABEL, those of leases and GiveWay: an older one would stop.
+
+    A node that has never been started may be of any version.
+    """
     labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon}
     nodes = [one.id for one in state.nodes() if one.standing is not NodeStanding.REMOVED]
     known = {node for node, label in labels if label == DAEMON_LABEL}
