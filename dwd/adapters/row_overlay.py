@@ -13,7 +13,7 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-_RUN_ROWS: Final = 24_576  # sorted at a time, so most batches whole: 4 ms, of the 5 that any thread may run alone
+_RUN_ROWS: Final = 24_576  # sorted at a time, so most batches whole: 5 ms, as long as any thread may run alone
 
 
 class RowOverlay:
