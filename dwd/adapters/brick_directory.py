@@ -41,6 +41,7 @@ from dwd.ports import BrickSpace
 
 _SPARE: Final = "spare"
 _STRAYS: Final = "strays"
+_OWN_LINKS: Final = 2  # of a folder, beside one for each folder in it
 _SHARD_NAME: Final = re.compile(r"([0-9a-f]{16})\.(0|[1-9][0-9]?)")
 _PREFETCH_AT: Final = 2  # waits for one shard, so that a single small read does not cost a whole shard
 _VERIFY_BYTES: Final = 16 * BLOCK_BYTES  # read at a time
@@ -107,7 +108,7 @@ class BrickDirectory:
         probe_brick(self._path, self._superblock)
         with brick_errors(self._path, "look into its shard folders"):
             found = _folder_id(self._path)
-            shards = len(os.listdir(self._path / SHARDS))
+            shards = _folders_in(self._path / SHARDS)
         if found != self._folder:
             raise BrickFault(f"brick {self._path}: another folder was put in its place; what it holds must be compared")
         if shards < SHARD_FOLDERS:
@@ -403,6 +404,14 @@ def _read_cached(fd: int, offset: int, length: int) -> bytearray | None:
             return None
         raise
     return buffer if count == length else None
+
+
+def _folders_in(shards: Path) -> int:
+    """By its links where the file system counts them so: a listing gives the interpreter away at each name."""
+    with os.scandir(shards):  # it can still be opened
+        if shards.stat().st_nlink == _OWN_LINKS + SHARD_FOLDERS:
+            return SHARD_FOLDERS
+    return len(os.listdir(shards))
 
 
 def _folder_id(path: Path) -> tuple[int, int]:

@@ -196,3 +196,12 @@ def test_two_may_open_it_at_once(path: Path) -> None:
         opened = [pool.submit(open_brick, path, VOLUME, BRICK) for _ in range(200)]
     assert all(each.exception() is None for each in opened), [str(each.exception()) for each in opened][:3]
     assert sorted(os.listdir(path)) == ["shards", *COPIES]
+
+
+def test_a_look_misses_a_shard_folder_that_is_gone(path: Path) -> None:
+    """Whether they are counted by the links of their folder, or listed."""
+    brick = open_brick(path, VOLUME, BRICK)
+    brick.probe()
+    (path / "shards" / "7f").rmdir()
+    with pytest.raises(BrickFault, match="1 of its shard folders are gone"):
+        brick.probe()
