@@ -35,7 +35,7 @@ from dwd.namespace import (
     transferring,
     tree,
 )
-from dwd.namespace.commands import Command, OfAgreement, OfRegions, Operation
+from dwd.namespace.commands import Command, OfRegions, Operation
 from dwd.namespace.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.state import State
@@ -187,7 +187,7 @@ def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: PLR0
             return _dispatch_agreement(state, operation)
 
 
-def _dispatch_agreement(state: State, operation: OfAgreement) -> Done:
+def _dispatch_agreement(state: State, operation: region_commands.OfAgreement) -> Done:  # noqa: PLR0911 - as above
     match operation:
         case region_commands.Promise():
             return promising.promise(state, operation)
@@ -199,6 +199,8 @@ def _dispatch_agreement(state: State, operation: OfAgreement) -> Done:
             return promising.give_way(state, operation)
         case region_commands.Confirm():
             return merging.confirm(state, operation)
+        case region_commands.SettleChanges():
+            return Done(value=merging.settle(state))
         case region_commands.SettleConflict():
             return resolving.settle_conflict(state, operation)
         case _:

@@ -20,15 +20,12 @@ from dwd.namespace.lease_commands import OfLeases
 from dwd.namespace.records import ConversionState
 from dwd.namespace.region_commands import (
     Acked,
-    CastVote,
     Confirm,
     Contest,
-    EndVoting,
     EnterRegions,
     FoundRegions,
-    GiveWay,
     LimitRegion,
-    Promise,
+    OfAgreement,
     PutRealm,
     PutRegion,
     SettleConflict,
@@ -383,7 +380,6 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     contests: tuple[Contest, ...] = ()  # of `inodes`
 
 
-OfAgreement: TypeAlias = Promise | CastVote | EndVoting | GiveWay | Confirm | SettleConflict  # no region decides alone
 OfRegions: TypeAlias = (
     FoundRegions
     | EnterRegions

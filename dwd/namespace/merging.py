@@ -12,6 +12,7 @@ Never by time alone: a region that is away keeps all that it has not seen, until
 import errno
 from collections import Counter
 from collections.abc import Iterable
+from itertools import takewhile
 from typing import Final
 
 import attrs
@@ -306,24 +307,31 @@ def _others(state: State) -> list[RegionId]:
 
 
 def settle(state: State) -> int:
-    """Forget changes that nothing can go before any more, and that all have seen; says how many.
+    """Forget the first of the changes that are settled; says how many."""
+    found = settled(state, _SETTLED_AT_ONCE)
+    for key, raw in found:
+        _forget(state, key, keys.stamp_of(key), merge_rows.CHANGE.decode(raw))
+    return len(found)
+
+
+def settled(state: State, rows_max: int) -> list[tuple[bytes, bytes]]:
+    """Rows of changes that nothing can go before any more, and that all have seen.
 
     One that was made without knowing of an earlier one needs that one until it is final itself.
     """
     said = [merge_rows.heard(state, region) for region in _others(state)]
     final = min((one.stamp for one in said), default=_LAST)
-    opened = _first_open(state, final, len(said) + 1)
+    rows = list(state.store.range(keys.table(b"L")[0], keys.change(final) + b"\0", rows_max))
+    opened = _first_open(state, final, len(said) + 1) if rows else None
     if opened is None:
-        return 0
+        return []
     known = [dict(one.seen) | {one.stamp.region: _LAST.index} for one in said] + opened
-    gone = 0
-    for key, raw in list(state.store.range(keys.table(b"L")[0], keys.change(final) + b"\0", _SETTLED_AT_ONCE)):
-        stamp = keys.stamp_of(key)
-        if any(one.get(stamp.region, 0) < stamp.index for one in known):
-            break
-        _forget(state, key, stamp, merge_rows.CHANGE.decode(raw))
-        gone += 1
-    return gone
+
+    def is_seen(row: tuple[bytes, bytes]) -> bool:
+        stamp = keys.stamp_of(row[0])
+        return all(one.get(stamp.region, 0) >= stamp.index for one in known)
+
+    return list(takewhile(is_seen, rows))
 
 
 def _first_open(state: State, final: Stamp, regions: int) -> list[dict[RegionId, LogIndex]] | None:

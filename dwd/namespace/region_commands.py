@@ -1,5 +1,7 @@
 """What the log says of regions and realms; what one region takes over from another is in commands.py."""
 
+from typing import TypeAlias
+
 import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex, VolumeId
@@ -61,6 +63,10 @@ class Confirm(msgspec.Struct, frozen=True, array_like=True, tag=40):
 
     What all have seen need not be remembered.
     """
+
+
+class SettleChanges(msgspec.Struct, frozen=True, array_like=True, tag=49):
+    """Forget some of the changes of active-active realms that all regions have seen: the value says how many."""
 
 
 class SettleConflict(msgspec.Struct, frozen=True, array_like=True, tag=41):
@@ -141,3 +147,7 @@ class SpendToken(msgspec.Struct, frozen=True, array_like=True, tag=39):
 
     hash: bytes  # of the secret
     user: bytes  # blake3 of who uses it
+
+
+# No region decides these alone.
+OfAgreement: TypeAlias = Promise | CastVote | EndVoting | GiveWay | Confirm | SettleChanges | SettleConflict

@@ -13,7 +13,8 @@ from dwd.model.errors import DwError, NothingToDo
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import merging, region_rows
 from dwd.namespace.records import RegionRecord
-from dwd.namespace.region_commands import Confirm
+from dwd.namespace.region_commands import Confirm, SettleChanges
+from dwd.namespace.sessions import all_know_leases
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
@@ -23,6 +24,7 @@ from dwd.services.segments.segments import Segments
 from dwd.services.timing.beats import next_beat
 
 _CONFIRM_S: Final = 1.0  # between two words of what we have seen of active-active realms
+_SETTLE_S: Final = 0.1  # between two commands that forget what is settled: users have the time between
 
 
 @attrs.define(eq=False)
@@ -79,6 +81,7 @@ class Replicating:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._confirm)
+                nursery.start_soon(self._settle)
                 while True:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
@@ -98,6 +101,17 @@ class Replicating:
             if merging.owes_word(self._metadata.state):
                 with suppress(DwError):
                     await self._metadata.perform(Confirm())
+
+    async def _settle(self) -> None:
+        """A word of another region lets only so many changes be forgotten: after a backlog, more are settled."""
+        state = self._metadata.state
+        while True:
+            await next_beat(_CONFIRM_S)
+            with suppress(DwError):
+                # The command came with those of leases: an older node would stop at it.
+                while merging.has_merging(state) and merging.settled(state, 1) and all_know_leases(state):
+                    await self._metadata.perform(SettleChanges())
+                    await trio.sleep(_SETTLE_S)
 
     def _is_followed(self, region: RegionRecord) -> bool:
         return region.id != self._metadata.state.volume.region and region.standing is RegionStanding.ACTIVE

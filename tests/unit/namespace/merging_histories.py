@@ -28,7 +28,7 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import list_directory
-from dwd.namespace.region_commands import Confirm
+from dwd.namespace.region_commands import Confirm, SettleChanges
 from tests.unit.namespace.merging_sites import DIRECTORY, FILE, LINK, Site, exchange, quieten, sites, sync, write
 
 Choose: TypeAlias = Callable[[int], int]  # a number below the one that is given
@@ -116,6 +116,7 @@ class History:
         elif kind == 1:
             site.repeat(self.sites[site.number % len(self.sites)], self.now)
         elif kind == 2:
+            site.do(SettleChanges(), self.now)
             site.housekeep(self.now)
         else:
             directories = [number for _, _, number, is_directory in _entries(site) if is_directory]

@@ -31,6 +31,7 @@ from dwd.namespace.region_commands import (
     Promise,
     PutRealm,
     PutRegion,
+    SettleChanges,
     SettleConflict,
     SpendToken,
 )
@@ -58,6 +59,7 @@ def region_operations(volume: Volume, draw: random.Random) -> list[Operation]:
         about,
         put,
         Confirm(),
+        SettleChanges(),
         SettleConflict(number),
         SpendToken(draw.choice([b"1", b"2", b"3"]) * 32, draw.choice([b"a", b"b"])),
         Acked(region, LogIndex(draw.randint(0, 400))),

@@ -46,6 +46,7 @@ def test_what_differs_from_before() -> None:
     assert differing("commands_v1.9.txt", "commands_v1.10.txt") == {"LeaveWhiteout"}
     assert differing("commands_v1.10.txt", "commands_v1.11.txt") == {"Transfer"}
     assert differing("commands_v1.11.txt", "commands_v1.12.txt") == {"GiveWay"}
+    assert differing("commands_v1.12.txt", "commands_v1.13.txt") == {"SettleChanges"}
     assert {
         name for name in differing("records_v1.4.txt", "records_v1.5.txt") if name in pinned("records_v1.4.txt")
     } == {*("V", "V-levels", "I", "I-protected", "I-level")}
