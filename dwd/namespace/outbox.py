@@ -78,9 +78,10 @@ def shipped(state: State, after: LogIndex, rows_max: int, bytes_max: int) -> Ite
         yield LogIndex(keys.number_of(key)), OUTBOX.decode(raw)
 
 
-def last(state: State) -> LogIndex:
-    """The index of the latest row; 0: all have been dropped."""
-    row = state.store.last(*keys.table(b"F"))
+def last(state: State, upto: LogIndex | None = None) -> LogIndex:
+    """The index of the latest row, of all or of those up to an index; 0: all have been dropped."""
+    start, end = keys.table(b"F")
+    row = state.store.last(start, end if upto is None else keys.outbox(LogIndex(upto + 1)))
     return LogIndex(0 if row is None else keys.number_of(row[0]))
 
 

@@ -277,7 +277,7 @@ class RealmDigests(msgspec.Struct, frozen=True, array_like=True, tag=56):
 
 
 class ReadConfirmed(msgspec.Struct, frozen=True, array_like=True, tag=57):
-    """All regions that count have the other's outbox up to here; 0: it takes no changes of that realm."""
+    """All regions that count have that realm's changes in the other's outbox up to here; 0: it takes none."""
 
     upto: LogIndex
 

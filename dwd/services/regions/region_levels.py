@@ -44,15 +44,37 @@ class Levels:
     target: LagTarget = attrs.field(factory=LagTarget)
     _heard: trio.Event = attrs.field(factory=trio.Event, init=False)
     _with_bytes: LogIndex | None = attrs.field(default=None, init=False)  # the last that named a segment; None: unknown
+    _followed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last command that was looked at
+    _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # up to here some may not have been
+    _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # by those that were
     _leases: dict[RealmId, Lease] = attrs.field(factory=dict, init=False)
 
-    def applied(self, command: Command, _: Outcome) -> None:
+    def applied(self, command: Command, outcome: Outcome) -> None:
         """A region may have said how far it is, or count no more."""
+        if self.state.volume.region:
+            self._follow(outcome)
         operation = command.operation
         if isinstance(operation, Acked | PutRegion):
             self._look()
         elif isinstance(operation, StoreData) and operation.segment is not None:
             self._with_bytes = self.state.index
+
+    def _follow(self, outcome: Outcome) -> None:
+        """Nobody is told what is replayed at a start, or comes by a snapshot."""
+        index = self.state.index
+        if index != self._followed + 1:
+            self._missed = LogIndex(index - 1)
+        self._followed = index
+        for inode in outcome.inodes if isinstance(outcome, Done) else ():
+            self._changed[inode.realm] = index
+
+    def last_of(self, realm: RealmRecord) -> LogIndex:
+        """A row of our outbox behind which none changes a realm."""
+        last = outbox.last(self.state)
+        if last > self._followed:
+            return last
+        changed = max(self._missed, self._changed.get(realm.id, realm.changed), realm.changed)
+        return max(outbox.last(self.state, changed), self.state.volume.outbox_after)  # its row may have been dropped
 
     def stood_by(self, realm: RealmId, region: RegionId, epoch: int, asked: int) -> None:
         """Another region has given its word, and was asked for it then."""

@@ -1,7 +1,7 @@
 """Reads at level Strong: none misses what was acknowledged, and none shows what a later one could miss (ADR 25).
 
 Rules: before a read, whoever takes the realm's changes is asked. It answers when all regions that count have all that
-it had then, and those with data have said since that it is the home. If more than that is in the state when the read
+it had of it, and those with data have said since that it is the home. If more than that is in the state when the read
 has been made, it is asked once more before the answer is given. Reads that wait share the next question.
 """
 
@@ -173,7 +173,7 @@ class StrongReads:
         realm, state = self._agreed(question), self._metadata.state
         if not is_changed_here(state, realm):
             return ReadConfirmed(LogIndex(0))
-        upto, last = LogIndex(state.volume.changed), outbox.last(state)
+        upto, last = LogIndex(state.volume.changed), self._levels.last_of(realm)
         if realm.mode is RealmMode.HOME:  # any other may have taken our place; who asks has said that it has not
             await _of_each(set(self._with_data()) - {sender, realm.home}, partial(self._ask, question))
         await self._levels.kept(realm, last)

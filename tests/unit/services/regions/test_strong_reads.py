@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from dwd.model.errors import ProtocolMismatch, Unreachable
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionStanding
 from dwd.namespace import outbox, region_rows, taking_over
-from dwd.namespace.commands import Replicate
+from dwd.namespace.commands import MakeNode, Replicate
 from dwd.namespace.realms import next_realm, shown
 from tests.unit.namespace.sites import cursor, enter, found
 from tests.unit.services.regions.region_world import Region, World, pulling, running, three_sites
@@ -180,3 +180,21 @@ async def test_what_reads_cost(autojump_clock: MockClock) -> None:
                 for _ in range(readers):
                     nursery.start_soon(region.read)
             assert trio.current_time() - begun < (trips + 0.1) * ROUND_TRIP_S
+
+
+@pytest.mark.parametrize("is_told", [True, False])
+async def test_a_read_waits_for_no_other_directory(autojump_clock: MockClock, *, is_told: bool) -> None:
+    """Nothing is fetched any more; a change that the node was not told of, as by a snapshot, may be of any."""
+    async with running(*three_sites(), level=GeoLevel.STRONG, voters=()) as world:
+        home = next(iter(world.regions.values()))
+        other = home.site.make(b"other", stat.S_IFDIR | 0o755).number
+        home.site.do(replace(shown(home.realm), id=next_realm(home.site.state), root=other, level=GeoLevel.LOCAL))
+        async with pulling(world):
+            await trio.sleep(1)
+        if not is_told:
+            home.site.make(b"untold")
+            assert await home.read() is None
+        assert await home.change(MakeNode(other, b"lags", home.site.next_number, stat.S_IFREG, 0, 0))
+        assert [await one.read() for one in world.regions.values()] == [{b"other"} if is_told else None] * 3
+        assert not await home.make(b"lags")
+        assert await home.read() is None
