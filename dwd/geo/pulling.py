@@ -5,7 +5,8 @@ or late, and wherever a crash comes, at worst something is fetched twice; nothin
 no command before its bytes are here. What is on its way is bounded, in rows and in bytes. Times are seconds.
 
 Where somebody waits for us, several questions wait there, so that a change leaves at once (ADR 26). They are of one
-stream: each is answered with what follows the answer before. If one fails, another stream begins.
+stream: each is answered with what follows the answer before. If one fails, another stream begins. Likewise while much
+is left to come (ADR 28).
 """
 
 from collections import deque
@@ -21,6 +22,7 @@ from dwd.namespace.commands import Shipped, StoreData
 
 ROWS_MAX: Final = 4096  # wait: no more is asked for while so many are not logged
 ASKS_MAX: Final = 16  # wait: questions under way at once, whatever the other side allows
+ASKS_BEHIND: Final = 4  # of these while much is left: so many full answers fill 50 MiB a second over 80 ms
 FETCHES_MAX: Final = 32  # wait: segments on their way at once
 FETCH_BYTES_MAX: Final = 32 * MIB  # wait: of these
 LOG_ROWS_MAX: Final = 512  # of one command; the next takes the rest

@@ -3,7 +3,8 @@
 Rules: nothing is given that a power cut could take back. Any node answers, from a state that misses nothing. If a
 segment was compacted away since its command, the bytes that stand in its files now take their place: commands that
 follow say the same. While changes wait for other regions, those may have several questions wait here, and small
-segments go with their commands (ADR 26); not where the rate is limited, or much is left to give.
+segments go with their commands (ADR 26). While much is left to give they may ask ahead, so that the link does not rest
+(ADR 28). Neither where the rate is limited.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -17,7 +18,7 @@ import xxhash
 from msgspec.structs import replace
 
 from dwd.codec.memory import Buffer
-from dwd.geo.pulling import ASKS_MAX, bytes_of
+from dwd.geo.pulling import ASKS_BEHIND, ASKS_MAX, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo, Overloaded, SegmentLost, Unreachable
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
@@ -48,7 +49,9 @@ from dwd.wire.region_messages import (
     TellAcked,
 )
 
-COUNTED_MAX: Final = 2048  # rows that are looked at to say how much is lacking; more are estimated
+_COUNTED_MAX: Final = 2048  # rows that are looked at to say how much is lacking; more are estimated
+_SAMPLED_MAX: Final = 256  # likewise, for each answer
+_COUNTED_BYTES_MAX: Final = 4 * MIB  # of those rows
 _ALONG_BYTES_MAX: Final = 1 * MIB  # of one answer; the rest is fetched
 _ALONG_S_MAX: Final = 1.0  # for our disks to give them; likewise
 _FRESH_S_MAX: Final = 4.0  # fail: while who asks still waits, so that it tries another node
@@ -63,21 +66,13 @@ class Lacking:
     since_ns: int  # since 1970: the time of the oldest; 0: nothing is lacking
 
 
-def lacking(state: State, after: LogIndex) -> Lacking:
-    """What stands in the outbox behind an index. Beyond COUNTED_MAX rows it is as much as there may be."""
-    rows = [row for _, row in outbox.shipped(state, after, COUNTED_MAX, state.volume.outbox_bytes + 1)]
+def lacking(state: State, after: LogIndex, rows_max: int = _COUNTED_MAX) -> Lacking:
+    """What stands in the outbox behind an index. The rest beyond so many rows is as much as there may be of such."""
+    rows = list(outbox.shipped(state, after, rows_max, _COUNTED_BYTES_MAX))
     if not rows:
         return Lacking(0, 0, 0)
-    count, size = len(rows), sum(map(_size, rows))
-    if count == COUNTED_MAX:
-        count = max(count, state.volume.outbox_rows)
-        size = size * count // COUNTED_MAX
-    return Lacking(count, size, rows[0].time)
-
-
-def _everything(state: State) -> Lacking:
-    """As much as there may be: while a region has far to go it is not counted for each page."""
-    return Lacking(state.volume.outbox_rows, state.volume.outbox_bytes, 0)
+    count = min(state.volume.outbox_rows, len(rows) + outbox.last(state) - rows[-1][0])
+    return Lacking(count, sum(_size(row) for _, row in rows) * count // len(rows), rows[0][1].time)
 
 
 def _size(row: OutboxRecord) -> int:
@@ -138,14 +133,14 @@ class Feeding:
             return Feed((), state.volume.outbox_after, 0, 0, torn=True)
         entries = tuple(self._entries(after))
         upto = stream.upto = entries[-1].index if entries else max(after, self._reached)
-        rest = lacking(state, upto) if len(entries) < FEED_ROWS_MAX else _everything(state)
-        awaited = self._are_awaited()
-        is_slow = rest.commands or request.rate or self._rate(region) or not request.wait  # as after a failure
-        hurries = awaited and request.stream and not is_slow
+        rest, awaited = lacking(state, upto, _SAMPLED_MAX), self._are_awaited()
+        is_free = request.stream and request.wait and not (request.rate or self._rate(region))  # no wait: it has failed
+        hurries = is_free and awaited and not rest.commands
+        window = ASKS_MAX if hurries else ASKS_BEHIND if is_free and rest.commands else 1
         along = await self._along(region, entries) if hurries else ()
         await self._metadata.barrier()
         feed = Feed(entries, upto, rest.commands, rest.bytes, awaited=awaited, everywhere=outbox.common(state))
-        return replace(feed, after=after, window=ASKS_MAX if hurries else 1, along=along)
+        return replace(feed, after=after, window=window, along=along)
 
     def _stream(self, region: RegionId, number: int) -> _Stream:
         """A question of none has one of its own."""

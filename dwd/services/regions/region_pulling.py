@@ -41,6 +41,7 @@ from dwd.wire.region_messages import AskFeed, Feed, FetchFiles, FetchSegment, Se
 _log = logging.getLogger("dwd")
 _WAIT_S: Final = 10.0  # of a question for what is new
 _ANSWER_S_MAX: Final = 5.0  # beyond that
+_QUICK_S: Final = 2.0  # a full answer that takes longer comes over a link on which several would not be in time
 _BYTES_S_MAX: Final = 300.0  # for a segment: many are on their way at once, and a link may be slow
 _ACKS_S: Final = 0.2  # between two of them
 _ACKS_MAX: Final = 16  # wait: under way at once
@@ -196,6 +197,7 @@ class RegionPuller:
             self._wake.set()
 
     async def _ask(self, pull: Pull, effect: Ask) -> None:
+        asked = trio.current_time()
         try:
             wait_s = 0.0 if self._progress.problem or pull.until else _WAIT_S  # its end is to be known at once
             stream = self._streams + effect.stream if pull.until is None else 0
@@ -208,7 +210,8 @@ class RegionPuller:
                 self._failed(pull, effect, failure)
             return
         if pull.awaits(effect):
-            await self._take(pull, effect, reply)
+            is_slow = reply.more and trio.current_time() - asked > _QUICK_S
+            await self._take(pull, effect, replace(reply, window=1) if is_slow else reply)
 
     async def _take(self, pull: Pull, effect: Ask, reply: Feed) -> None:
         self._progress.told(reply, trio.current_time())
@@ -269,6 +272,7 @@ class RegionPuller:
 
     async def _log(self, pull: Pull, effect: Log) -> None:
         """Once it is on its way, its segments are in flight until the outcome is known, whether or not we wait."""
+        await self._metadata.catch_up()  # a backlog may come faster than the state store's disk takes it
         entries = tuple(map(self._ours, effect.entries))
         operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere)
         named = [self._stored.pop(entry.index) for entry in effect.entries if entry.index in self._stored]

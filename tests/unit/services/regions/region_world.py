@@ -32,6 +32,7 @@ from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
 from dwd.services.regions.regions import standing_so
+from dwd.services.regions.replicating import Replicating
 from dwd.services.regions.strong_reads import StrongReads
 from dwd.services.segments.segments import Segments
 from dwd.wire.peer_messages import PeerDone, PeerReply
@@ -71,6 +72,9 @@ class ObservedMetadata(DirectMetadata):
 
     async def barrier(self) -> None:
         """All is durable."""
+
+    async def catch_up(self) -> None:
+        """The state is in memory."""
 
     async def refresh(self) -> None:
         """A region is one node."""
@@ -114,6 +118,15 @@ class Region:
         """Follow another region as a daemon does, until a whole sync would have to come."""
         parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
         await RegionPuller(Way(other, *parts, Progress(Staleness(0.0)), lambda: 0)).run()
+
+    def replicating(self) -> Replicating:
+        """What follows all others, as long as no whole sync has to come."""
+
+        async def keep(_: RegionId) -> None:
+            raise AssertionError
+
+        parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
+        return Replicating(*parts, keep, lambda _: 0)
 
     async def change(self, operation: Operation) -> bool:
         """Change something as a mount does; says whether that was acknowledged."""
