@@ -144,6 +144,8 @@ class RegionLag:
         if ours is None:
             return 0, 0, 0.0, ""
         commands, size = ours.lacking
+        if not ours.problem and ours.unlogged is not None and ours.unlogged.after == region.applied:
+            return max(1, commands), size, trio.current_time() - ours.unlogged.since, ours.unlogged.why
         stale_s = trio.current_time() - ours.staleness.since if commands or ours.problem else 0.0
         if ours.problem or not ours.awaited or stale_s < _HELD_S:
             return commands, size, stale_s, ours.problem

@@ -49,6 +49,20 @@ _ALONG_BYTES_MAX: Final = 16 * MIB  # drop: bytes that came with their commands 
 _GIVEN_UP_S: Final = 0.5  # between two looks whether another home was chosen, or the same
 _HELD_S: Final = 0.02  # between two looks whether what a change waits for has come from a third region
 _ANEW_S: Final = 0.2  # before another look at a state that said something unexpected
+_REFUSED_S: Final = 2.0  # before what was refused is fetched and tried again
+_AHEAD: Final = (
+    "its clock was more than a minute ahead of ours: set the wrong one right; what it has stamped waits until ours is "
+    "there, or until `dwd region remove --force`"
+)
+
+
+@attrs.frozen
+class Unlogged:
+    """What a region gave has come, and our log refuses it."""
+
+    after: LogIndex  # it is over when our cursor is another
+    since: float
+    why: str
 
 
 @attrs.frozen
@@ -66,6 +80,7 @@ class Progress:
 
     staleness: Staleness
     problem: str = ""  # why nothing comes
+    unlogged: Unlogged | None = None  # the last
     whole: bool = False  # a whole sync is to come, though the state does not say so
     awaited: Collection[RegionId] = ()  # its next change waits for changes of these
     compared: Compared | None = None  # the last time
@@ -279,15 +294,24 @@ class RegionPuller:
         try:
             await self._metadata.perform(operation, partial(self._land, named))
         except DwError as failure:
-            is_ahead = isinstance(failure, NamespaceRefusal) and failure.number == errno.ETIME
-            why = "its clock is more than a minute ahead of ours: set one of them right" if is_ahead else str(failure)
-            self._progress.problem = f"what came from region {self._region} cannot be logged: {why}"
-            _log.warning("%s", self._progress.problem)
+            self._refused(effect.after, failure)
             self._land(named)
-        await self._remove_unnamed(named)
+            await self._remove_unnamed(named)
+            await trio.sleep(_REFUSED_S)
+        else:
+            await self._remove_unnamed(named)
         record = self._record
         pull.logged(effect.upto, LogIndex(0) if record is None else record.applied)
         self._logged.set()
+
+    def _refused(self, after: LogIndex, failure: DwError) -> None:
+        """It is said once, however often it is tried."""
+        is_ahead = isinstance(failure, NamespaceRefusal) and failure.number == errno.ETIME
+        why = f"what came from region {self._region} cannot be logged: {_AHEAD if is_ahead else failure}"
+        known = self._progress.unlogged
+        if known is None or (known.after, known.why) != (after, why):
+            self._progress.unlogged = Unlogged(after, trio.current_time(), why)
+            _log.warning("%s", why)
 
     def _ours(self, entry: Shipped) -> Shipped:
         """With the segment that its bytes are in here."""

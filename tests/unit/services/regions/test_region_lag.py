@@ -1,0 +1,40 @@
+"""What is said of a region whose changes come, and are refused."""
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.testing import MockClock
+
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode
+from dwd.namespace import merging, region_rows
+from dwd.namespace.realms import shown
+from dwd.services.regions.region_lag import RegionLag
+from dwd.wire import health
+from tests.unit.namespace.sites import enter, found
+from tests.unit.services.regions.groups import regions_of
+from tests.unit.services.regions.region_world import TrioClock, running
+
+
+async def test_a_clock_that_is_far_ahead_is_alarmed(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
+) -> None:
+    """Whenever somebody looks, for the link works all the while; the log says it once."""
+    one = found()
+    two = enter("two", [one])
+    one.do(replace(shown(region_rows.realms(one.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
+    async with running(one, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
+        replicating = world.regions[two.region].replicating()
+        lag = RegionLag(regions_of(two), replicating, TrioClock(), lambda: True, tuple, {}, LagTarget())
+        nursery.start_soon(replicating.run)
+        one.make(b"early")
+        with monkeypatch.context() as patch:
+            patch.setattr(merging, "is_ahead", lambda *_: True)
+            await trio.sleep(16)
+            for _ in range(50):
+                await trio.sleep(0.07)
+                assert [(one.code, "ahead" in one.text) for one in lag.symptoms()] == [(health.REGION_AWAY, True)]
+        assert caplog.text.count("ahead") == 1
+        await trio.sleep(3)
+        assert two.find(b"early") is not None
+        assert {row.state for row in lag.rows()} == {"active"}
+        nursery.cancel_scope.cancel()
