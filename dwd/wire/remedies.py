@@ -8,7 +8,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
     {
         "bad-config": "Correct the setting or option; `dwd config check` says whether it is right.",
         "bad-request": "Use a `dwd` of the same version as the daemon: `dwd version`.",
-        "bad-token": "Make a new one on a node of the cluster: `dwd token create --data DIR`.",
+        "bad-token": "Make a new one there: `dwd token create --data DIR`; for a region `dwd region token create`.",
         "brick-fault": "See `dwd status`; put the brick back or mend its disk.",
         "brick-in-use": "Drain it first: `dwd brick drain ID`; `--force --dry-run` says what it costs to go on.",
         "bug": "Keep the data folder and its log, and report it.",

@@ -34,7 +34,7 @@ class RegionListRequest(Request, frozen=True, kw_only=True):
 class RegionStatusRequest(Request, frozen=True, kw_only=True):
     """Ask how one region is."""
 
-    region: Annotated[str, argument(_REGION)]
+    region: Annotated[str, argument(f"{_REGION}; nothing: all of them")] = ""
 
 
 class RegionPauseRequest(Request, frozen=True, kw_only=True):

@@ -180,10 +180,11 @@ class RealmSettings:
 
     def rows(self) -> Iterator[RealmRow]:
         """All realms."""
-        state = self.regions.metadata.state
-        known = [one for one in self._realms.values() if one.root]
-        found = paths(state, {one.root for one in known}) if len(known) > 1 else {}
-        return (self._row(one, shown_name(found.get(one.root, b"/"))) for one in known)
+        return self._rows([one for one in self._realms.values() if one.root])
+
+    def _rows(self, realms: Collection[RealmRecord]) -> Iterator[RealmRow]:
+        found = paths(self.regions.metadata.state, {one.root for one in realms}) if len(self._realms) > 1 else {}
+        return (self._row(one, shown_name(found.get(one.root, b"/"))) for one in realms)
 
     # ---- another home ----
 
@@ -194,7 +195,7 @@ class RealmSettings:
             NothingToDo: it is already.
             Refusal: another region was named: it is that one which takes over.
             RegionRefused: what is here is a mixture, for a whole sync is under way; or this region is a witness; or
-                most regions decide who is its home, and `force` does not waive that.
+                the path has no home of its own; or most regions decide, and `force` does not waive that.
             Overloaded: the home goes on, and there is too much that has not come yet.
         """
         if name and self.regions.find(name).id != self.regions.me:
@@ -202,6 +203,10 @@ class RealmSettings:
         self.regions.check_has_data(self.regions.me)
         only = None if not path else resolve(self.regions.metadata.state, volume_path(path)).number
         wanted = [one for one in self._realms.values() if one.home != self.regions.me and only in {None, one.root}]
+        if self.regions.me and only is not None and all(one.root != only for one in self._realms.values()):
+            raise RegionRefused(
+                f"{path} has no home of its own: `dwd geo mode PATH home`, said at its home, gives a directory one"
+            )
         if not wanted:
             raise NothingToDo("this region is the home of that already, or of nothing because there are no regions")
         if not force and any(one.voters for one in wanted):
@@ -210,7 +215,7 @@ class RealmSettings:
                 "lost for good, --force takes it over without them"
             )
         warnings = [] if dry_run else [await self._take_over(one) for one in wanted]
-        rows = tuple(self._row(self._realms[one.id], "") for one in wanted)
+        rows = tuple(self._rows([self._realms[one.id] for one in wanted]))
         return PromoteReport(realms=rows, dry_run=dry_run, warning="; ".join(dict.fromkeys(filter(None, warnings))))
 
     async def _take_over(self, realm: RealmRecord) -> str:
@@ -277,6 +282,7 @@ def _explained(refusal: NamespaceRefusal) -> DwError:
 
 
 _REFUSALS: Final[dict[int, tuple[type[RegionRefused | Overloaded], str]]] = {
+    errno.ENOTDIR: (RegionRefused, "that is no directory: a file is as the directory that it is in"),
     errno.ENOTEMPTY: (
         RegionRefused,
         f"there are more than {REALM_INODES_MAX} files in it: a directory of that size cannot be set apart",

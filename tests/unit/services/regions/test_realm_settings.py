@@ -3,6 +3,7 @@
 from typing import cast
 
 import pytest
+from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.errors import NothingToDo, Overloaded, RegionRefused
@@ -80,3 +81,18 @@ async def test_a_home_may_be_replaced_by_hand_only_if_most_are_lost() -> None:
         await realms.promote("", "", force=False, dry_run=True)
     assert (await realms.promote("", "", force=True, dry_run=True)).realms[0].home == "r1"
     assert region_rows.realms(volume.state)[ROOT_REALM] == realm
+
+
+async def test_a_path_that_is_no_realm() -> None:
+    """It is said what is wrong with it; and of one that is, which it was."""
+    volume = group(TWO, THREE)
+    realms = settings(volume)
+    volume.make(b"file")
+    top = volume.make(b"d", DIRECTORY).number
+    with pytest.raises(RegionRefused, match="no directory"):
+        await realms.set("/file", level="quorum")
+    with pytest.raises(RegionRefused, match="no home of its own"):
+        await realms.promote("", "/d", force=False, dry_run=True)
+    await realms.set("/d", "home")
+    region_rows.put_realm(volume.state, replace(region_rows.realms(volume.state)[volume.inode(top).realm], home=TWO))
+    assert [one.path for one in (await realms.promote("", "/d", force=False, dry_run=True)).realms] == ["/d"]
