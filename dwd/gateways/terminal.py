@@ -177,7 +177,7 @@ def _units(struct: type[msgspec.Struct]) -> dict[str, str]:
     return found
 
 
-def _cell(value: object, unit: str | None) -> Text:
+def _cell(value: object, unit: str | None) -> Text:  # noqa: PLR0911 - one line a type
     if unit is not None and isinstance(value, int | float):
         return Text(_QUANTITIES[unit](value))
     if value is None:
@@ -188,8 +188,16 @@ def _cell(value: object, unit: str | None) -> Text:
         return Text(f"{value:g}")
     if isinstance(value, tuple):
         return Text(" ").join(_cell(item, unit) for item in value) if value else Text("-")
+    if isinstance(value, msgspec.Struct):
+        return _in_a_line(value)
     text = shown_text(str(value))
     return Text(text, style=_STYLES.get(text, ""))
+
+
+def _in_a_line(struct: msgspec.Struct) -> Text:
+    """One that is a field of a row."""
+    cells = zip(struct.__struct_fields__, _cells(struct, _units(type(struct))), strict=True)
+    return Text(", ").join(Text(f"{field} ").append_text(cell) for field, cell in cells)
 
 
 def shown_bytes(value: float) -> str:

@@ -28,7 +28,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "mount-busy": "`fuser -vm MOUNTPOINT` names who uses it; `dwfs umount --lazy` waits for nobody.",
         "mount-failed": "See `dwfs.log` in the data folder, mend what it names, and mount again.",
         "mount-not-asked": "See `dwfs.log` in the data folder; a mount of another version is to be mounted anew.",
-        "name-taken": "Choose another name; `dwd node ls` lists those that are taken.",
+        "name-taken": "Choose another name; `dwd node ls` or `dwd region ls` lists those that are taken.",
         "namespace-refused": "Correct the operation, or the path: one on a mount, or from the volume's root.",
         "no-space": "Remove files, or add room to the bricks.",
         "nodes-away": "Bring the nodes that are named back and up to date, or remove them: `dwd node ls`.",

@@ -204,7 +204,7 @@ class ConflictOperations:
         try:
             third = resolve(self._state, volume_path(take))
         except NamespaceRefusal as refusal:
-            raise Refusal(f"{take}: there is no such file") from refusal
+            raise Refusal(f"{take}: the volume has no such file; copy it onto a mount first") from refusal
         if not third.is_regular or third.number in {
             found.kept.number,
             None if found.winner is None else found.winner.number,

@@ -24,6 +24,7 @@ from dwd.wire.reports import (
     VolumeReport,
 )
 from dwd.wire.reports_bricks import BalanceReport
+from dwd.wire.reports_conflicts import ConflictListReport, ConflictRow, ConflictVersion
 from dwd.wire.reports_health import HealthReport, HealthRow
 from dwd.wire.reports_protection import SegmentPlace
 
@@ -190,3 +191,10 @@ def test_progress_is_for_terminals_only() -> None:
         assert bool(out.getvalue()) is terminal
         if terminal:
             assert r"fsck: \x1b[2J[red]x\x0a\u202e 3 of 10 shards" in out.getvalue()
+
+
+def test_a_struct_in_a_row() -> None:
+    """It is shown in words and units, as the rest is."""
+    kept = ConflictVersion(path="/a", size=2048, modified=0, uid=7, inode=9)
+    row = ConflictRow(id="9", kind="removal", time=0, region="eu", loser="us", kept=kept, winner=None)
+    assert "path /a, size 2.0 KiB, modified " in shown(ConflictListReport(conflicts=(row,), more=False, lost_updates=0))
