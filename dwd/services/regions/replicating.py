@@ -14,7 +14,7 @@ from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import merging, region_rows
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Confirm, SettleChanges
-from dwd.namespace.sessions import all_know_leases
+from dwd.namespace.sessions import no_node_is_older
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
@@ -109,7 +109,7 @@ class Replicating:
             await next_beat(_CONFIRM_S)
             with suppress(DwError):
                 # The command came with those of leases: an older node would stop at it.
-                while merging.has_merging(state) and merging.settled(state, 1) and all_know_leases(state):
+                while merging.has_merging(state) and merging.settled(state, 1) and no_node_is_older(state):
                     await self._metadata.perform(SettleChanges())
                     await trio.sleep(_SETTLE_S)
 
