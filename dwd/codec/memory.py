@@ -8,7 +8,7 @@ import ctypes
 import mmap
 import weakref
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -30,6 +30,11 @@ _MAPPED_BYTES_MIN: Final = 16 * MIB  # of one piece: longer ones are given back 
 _M_TRIM_THRESHOLD: Final = -1  # of mallopt(3)
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
+
+# bytearray(length) clears what is about to be filled; the C API's, given no bytes to copy, does not.
+_uncleared: Final[Callable[[None, int], bytearray]] = ctypes.PYFUNCTYPE(
+    ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t
+)(("PyByteArray_FromStringAndSize", ctypes.pythonapi))
 
 
 def keep_freed_memory() -> bool:
@@ -104,7 +109,7 @@ class Scratches:
 
     def allocate(self, length: int) -> Writable:
         """So many bytes, of any content: lent, unless they are too few to keep a piece of the pool for."""
-        return self.lend(length) if length >= _HUGE_BYTES else bytearray(length)
+        return self.lend(length) if length >= _HUGE_BYTES else _uncleared(None, length)
 
     def clear(self) -> None:
         """Keep none of those that are kept now."""
