@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
-from dwd.codec.memory import Buffer
+from dwd.codec.memory import Buffer, joined
 from dwd.gateways.attending import attend
 from dwd.gateways.channel import Channel
 from dwd.gateways.mount_leases import Barred, Foreseen, granted, in_the_way, standing
@@ -355,8 +355,8 @@ class MountConnection:
             return
 
         async def read() -> None:
-            data = await self._services.reader.read(request.number, request.offset, request.length)
-            self._answer(frame.correlation, wire.Bytes(), data)
+            pieces = await self._services.reader.read_pieces(request.number, request.offset, request.length)
+            self._answer(frame.correlation, wire.Bytes(), *pieces)
 
         self._start(frame, read(), request.length)
 
@@ -424,18 +424,18 @@ class MountConnection:
     def _refuse(self, correlation: int, failure: DwError) -> None:
         self._answer(correlation, self._traces.failed(correlation, failure))
 
-    def _answer(self, correlation: int, message: Answer, payload: Buffer = b"") -> None:
+    def _answer(self, correlation: int, message: Answer, *payload: Buffer) -> None:
         if correlation in self._strong.held:
-            self._strong.hold(correlation, message, payload)
+            self._strong.hold(correlation, message, joined(payload))
             return
         if self._traces.is_on:
             self._traces.answered(correlation, message)
-        body = wire.encode_message(message)
-        header = encode_header(correlation, len(body), len(payload))
-        if len(payload) > _JOIN_BYTES_MAX:
-            self._channel.put(header + body, payload)
+        body, length = wire.encode_message(message), sum(map(len, payload))
+        header = encode_header(correlation, len(body), length)
+        if length > _JOIN_BYTES_MAX:
+            self._channel.put(header + body, *payload)
         else:
-            self._channel.put(b"".join((header, body, payload)))
+            self._channel.put(b"".join((header, body, *payload)))
         if not self._in_turn:
             self._services.metadata.when_told(self._flush)
 

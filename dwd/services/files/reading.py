@@ -44,7 +44,11 @@ class FileReader:
         return joined(pieces)
 
     async def read(self, number: InodeNumber, offset: int, length: int) -> Buffer:
-        """The bytes; fewer than asked for only at the end of the file.
+        """The bytes; fewer than asked for only at the end of the file. Raises as read_pieces()."""
+        return joined(await self.read_pieces(number, offset, length))
+
+    async def read_pieces(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
+        """The same as they were found, for who sends them on: to join them is to copy them.
 
         Raises:
             NamespaceRefusal: no such inode.
@@ -59,19 +63,19 @@ class FileReader:
                 await trio.sleep(self._pause_s())
         raise AssertionError
 
-    async def _read(self, number: InodeNumber, offset: int, length: int) -> Buffer:
+    async def _read(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
         length = self._length(number, offset, length)
         pieces: list[Buffer] = []
         position = offset
         for start, extent in self._extents(number, offset, length):
             pieces.append(bytes(start - position))
-            piece: Buffer = extent.data
-            if not extent.inline:
-                piece = await self._segments.read(self._segment(extent), extent.at, extent.length)
-            pieces.append(piece)
+            if extent.inline:
+                pieces.append(extent.data)
+            else:
+                pieces += await self._segments.read_pieces(self._segment(extent), extent.at, extent.length)
             position = start + extent.length
         pieces.append(bytes(offset + length - position))
-        return joined(pieces)
+        return pieces
 
     def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
         """A list, for the state may change while its segments are read."""

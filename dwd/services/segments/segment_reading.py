@@ -77,7 +77,11 @@ class SegmentReader:
         return joined(pieces)
 
     async def read(self, segment: Segment, at: int, length: int) -> Buffer:
-        """Bytes [at, at+length) of a segment, verified.
+        """Bytes [at, at+length) of a segment, verified. Raises as read_pieces()."""
+        return joined(await self.read_pieces(segment, at, length))
+
+    async def read_pieces(self, segment: Segment, at: int, length: int) -> list[Buffer]:
+        """The same, shard by shard.
 
         Raises:
             SegmentLost: fewer than k of its shards can be read.
@@ -99,7 +103,7 @@ class SegmentReader:
             pieces.append(piece)
         self._counters.reads += 1
         self._counters.bytes_read += length
-        return joined(pieces)
+        return pieces
 
     async def is_readable(self, segment: Segment) -> bool:
         """Whether k shards are sound at every place of a segment, though no k may be whole."""

@@ -19,7 +19,7 @@ from dwd.gateways.places import Place, Places
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import Overloaded, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
-from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX, READ_BYTES_MAX
+from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import MIB
 from dwd.namespace.commands import RemoveXattr
@@ -41,7 +41,7 @@ from tests.unit.namespace.volume import Volume
 SESSION = SessionId(bytes(16))
 HELLO = wire.Hello(wire.PROTOCOL_VERSION, SESSION, "/mnt", RequestNumber(1), ())
 WELCOME = wire.Welcome(wire.PROTOCOL_VERSION, VolumeId(bytes(16)), Epoch(1), exclusive=False, orphans=(), available=0)
-READ = wire.Read(InodeNumber(2), 0, READ_BYTES_MAX)
+READ = wire.Read(InodeNumber(2), 0, MIB)
 MANY = 1000  # they fit in one read of the socket
 _S_MAX = 5.0  # a connection that makes no room again waits for ever
 
@@ -101,13 +101,13 @@ class Services:
     def read_nowait(self, *_: object) -> bytes | None:
         """Nothing is in memory."""
 
-    async def read(self, *_: object) -> bytes:
+    async def read_pieces(self, *_: object) -> list[bytes]:
         """Wait for the disks."""
         self.reading += 1
         self.reading_most = max(self.reading, self.reading_most)
         await self.disks.wait()
         self.reading -= 1
-        return b"x"
+        return [b"x"]
 
     async def hello(self, *_: object) -> tuple[Mount, wire.Welcome]:
         """Let everybody in."""
@@ -245,7 +245,7 @@ async def test_what_was_read_at_level_strong_is_told_only_when_all_regions_have_
             assert type(answer) is (wire.Failed if is_away else wire.Bytes)
 
 
-@pytest.mark.parametrize(("length", "most"), [(1, 256), (READ_BYTES_MAX, 128)])
+@pytest.mark.parametrize(("length", "most"), [(1, 256), (MIB, 128)])
 async def test_reads_that_wait_for_regions_hold_up_nothing_else(length: int, most: int) -> None:
     """So many wait, the rest is refused, and what comes behind is answered; they take turns at the disks."""
     services = Services(abroad=Abroad(ROOT_REALM))
