@@ -29,7 +29,7 @@ INLINE_VOLUME_BYTES_HIGH: Final = 16 * MIB  # above this the mover packs inline 
 
 FRAME_BODY_BYTES_MAX: Final = 1 * MIB  # drop the connection; a message without its raw payload
 FRAME_PAYLOAD_BYTES_MAX: Final = SEGMENT_BYTES_MAX  # drop the connection
-READ_BYTES_MAX: Final = 1 * MIB  # refuse; what one FUSE request can ask
+READ_BYTES_MAX: Final = 2 * MIB  # refuse; a piece that is read ahead: a whole shard of 4+2
 DIRECTORY_PAGE_ENTRIES_MAX: Final = 1024  # the reply is cut there; the cookie goes on
 DIRECTORY_PAGE_BYTES_MAX: Final = 256 * KIB  # likewise: a link's target may have 4 KiB
 REQUEST_FIELD_BYTES_MAX: Final = 128 * KIB  # refuse; twice the longest that POSIX has an errno for

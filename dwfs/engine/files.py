@@ -30,6 +30,7 @@ from dwfs.engine.feeding import Feeder
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.orphans import Orphans
+from dwfs.engine.reading_ahead import ReadingAhead
 from dwfs.engine.stamping import stamp
 from dwfs.handles import FileHandle, Handles
 from dwfs.kernel import drop_attributes
@@ -52,6 +53,7 @@ class Files:
         dirty: Dirty,
         flusher: Flusher,
         feeder: Feeder,
+        reading_ahead: ReadingAhead,
         orphans: Orphans,
         references: References,
         handles: Handles,
@@ -63,6 +65,7 @@ class Files:
         self._dirty = dirty
         self._flusher = flusher
         self._feeder = feeder
+        self._reading_ahead = reading_ahead
         self._orphans = orphans
         self._references = references
         self._handles = handles
@@ -110,7 +113,7 @@ class Files:
             if handle.atime_due and self._late_atime:
                 handle.atime_due = self._strict_atime
                 self._note_atime(inode)
-            data = await self._read(inode, offset, size)
+            data = await self._read(fh, inode, offset, size)
             if not had_some or landings == self._dirty.landings:
                 return data  # else bytes went from here to the daemon meanwhile: look again
 
@@ -165,6 +168,7 @@ class Files:
     def release(self, fh: int) -> None:
         """The last descriptor of a handle is gone."""
         handle = self._handles.close_file(fh)
+        self._reading_ahead.drop(fh)
         self._orphans.closed(handle.number)
 
     async def mode_without_privileges(self, number: InodeNumber) -> int | None:
@@ -224,7 +228,7 @@ class Files:
         self._dirty.touch(number, mtime=stamp(), realm=inode.realm)
         self._flusher.written()
 
-    async def _read(self, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
+    async def _read(self, fh: int, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
         file = self._dirty.get(inode.number)
         if file is not None and not file.bytes:
             file = None  # only its times are late
@@ -233,7 +237,7 @@ class Files:
             return b""
         stored = min(end, inode.size) if inode.allocated else 0  # with nothing allocated, all of it is a hole
         if file is None:
-            return await self._read_stored(inode, offset, end - offset) if stored else bytes(end - offset)
+            return await self._read_stored(fh, inode, offset, end - offset) if stored else bytes(end - offset)
         target = bytearray(end - offset)
         if stored > offset and not file.covers(offset, end):
             base = await self._client.read(inode.number, offset, stored - offset)
@@ -241,13 +245,16 @@ class Files:
         file.overlay(target, offset)
         return target
 
-    async def _read_stored(self, inode: Inode, offset: int, length: int) -> bytes | memoryview:
+    async def _read_stored(self, fh: int, inode: Inode, offset: int, length: int) -> bytes | bytearray | memoryview:
         """Bytes that the daemon has, of a file with nothing dirty; around a small read, what will be asked for next."""
+        if not self._coherence.trusts(inode.number):
+            self._reading_ahead.drop(fh)
+            return await self._client.read(inode.number, offset, length)
         index = offset // BLOCK_BYTES
         start = index * BLOCK_BYTES
-        within = length <= SMALL_BYTES_MAX and offset + length <= start + BLOCK_BYTES
-        if not (within and self._coherence.trusts(inode.number)):
-            return await self._client.read(inode.number, offset, length)
+        if length > SMALL_BYTES_MAX or offset + length > start + BLOCK_BYTES:
+            early = await self._reading_ahead.read(fh, inode, offset, length)
+            return await self._client.read(inode.number, offset, length) if early is None else early
         block = self._blocks.get(inode.number, index, inode.changed)
         if block is not None:
             BLOCKS.hits += 1

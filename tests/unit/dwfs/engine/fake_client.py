@@ -49,6 +49,7 @@ class FakeClient(Client):
         self.leaves_whiteouts = True
         self.is_away = False
         self.is_deaf = False  # no directory may be asked for
+        self.slow_reads: list[Call] | None = None  # if a list: reads ahead are not answered, and are put here
 
     async def call(
         self, request: wire.Request, payload: Sequence[bytes | memoryview] = (), *, patient: bool = False
@@ -161,10 +162,28 @@ class FakeClient(Client):
 
     def ask(self, request: wire.Request) -> Call:
         """Answered at once: what comes later is then older than it looks, as on a socket."""
+        if isinstance(request, wire.Read):
+            return self._read_ahead(request)
         assert isinstance(request, wire.ReadDirectory)
         assert not self.is_deaf
         listed, complete = list_directory(self.volume.state, request.number, request.cookie, _PAGE_ENTRIES)
         return Call(0, request, [], 0.0, 0.0, 0, reply=wire.Entries(tuple(listed), complete))
+
+    def _read_ahead(self, request: wire.Read) -> Call:
+        call = Call(0, request, [], 0.0, 0.0, 0)
+        if self.slow_reads is None:
+            call.reply = wire.Bytes()
+            call.payload = memoryview(self.volume.read(request.number, request.offset, request.length))
+        else:
+            self.slow_reads.append(call)
+        return call
+
+    @staticmethod
+    def fail(call: Call, failure: DwError) -> None:
+        """End one of the slow reads."""
+        call.failure = failure
+        assert call.heard is not None
+        call.heard(call)
 
     async def answer_to(self, call: Call) -> wire.Reply:
         await trio.lowlevel.checkpoint()
