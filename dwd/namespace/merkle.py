@@ -170,6 +170,7 @@ class Descent:
         """`highest`: the lasts() of both."""
         tops = {_first(number): number for number in sorted(highest)}
         self._waiting: list[Span] = [(first, _height(last - first)) for first, last in tops.items()]
+        self._tops = frozenset(self._waiting)  # all others are asked for because they differ
         self.found: dict[InodeNumber, tuple[bytes, bytes]] = {}  # our digest and the other's
         self.is_cut = False  # more may differ than was found
 
@@ -179,12 +180,14 @@ class Descent:
         return () if self.is_cut else tuple(self._waiting[:SPANS_MAX])
 
     def take(self, ours: Sequence[Branch], theirs: Sequence[Branch]) -> None:
-        """The answers. Raises BadRequest: the other's are not to this question."""
+        """The answers. Raises BadRequest: the other's are not to this question, or contradict its earlier ones."""
         asked = self.question
         if len(theirs) != len(asked) or any(len(branch) != FAN_OUT for branch in theirs):
             raise BadRequest(f"{len(theirs)} branches are no answer to a question for {len(asked)} of {FAN_OUT} each")
         below: list[Span] = []
         for span, here, there in zip(asked, ours, theirs, strict=True):
+            if here == there and span not in self._tops:  # else a descent could go on for ever and find nothing
+                raise BadRequest(f"the span of height {span[1]} at inode {span[0]} differs, but no part of it does")
             for place in (place for place in range(FAN_OUT) if here[place] != there[place]):
                 first, height = _child(span, place)
                 if height:

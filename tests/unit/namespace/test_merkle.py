@@ -186,3 +186,11 @@ def test_a_file_that_comes_and_goes_is_no_difference() -> None:
         ((digest, merkle.NOTHING), (has, lacks, lacks)),
     ):
         assert comparing.judge(site.state, {number: digests}, began, looks) == Verdict(left_out=1)
+
+
+def test_a_span_that_differs_in_no_part_is_refused() -> None:
+    """A home that answers so would keep a descent going through all numbers there are."""
+    descent, empty = Descent([InodeNumber(200)]), (merkle.NOTHING,) * FAN_OUT
+    descent.take([empty], [(b"x",) * FAN_OUT])
+    with pytest.raises(BadRequest, match="no part of it"):
+        descent.take([empty] * FAN_OUT, [empty] * FAN_OUT)
