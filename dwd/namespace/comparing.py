@@ -108,11 +108,11 @@ def judge(
     )
     mendable = differing & replaceable
     here = {one.number: one.content for one in after.values()}
-    content = mendable & {one.number for one in there.values() if one.content != here.get(one.number, merkle.NOTHING)}
+    unlike = {one.number for one in there.values() if one.content != here.get(one.number, merkle.NOTHING)}
     # The rows of what was left out come, too: a busy directory may have the name of what is to go, or lack one.
-    return Verdict(
-        differing, mendable, Doubts(replaceable, content) if mendable else Doubts(), len(found) - len(differing)
-    )
+    # But no row of a file without its bytes: its size and time are all that tells of wrong ones.
+    doubts = Doubts(mendable | (replaceable - unlike), mendable & unlike, len(found) >= merkle.FOUND_MAX)
+    return Verdict(differing, mendable, doubts if mendable else Doubts(), len(found) - len(differing))
 
 
 def _has_stayed(now: Leaf | None, digest: bytes, since: LogIndex) -> bool:

@@ -55,6 +55,11 @@ class Doubts:
 
     rows: frozenset[InodeNumber] = frozenset()  # attributes; of a directory its names, too
     content: frozenset[InodeNumber] = frozenset()  # of those: all bytes
+    is_partial: bool = False  # more may differ: any directory may have the name of what is to go
+
+    def rows_among(self, inodes: Sequence[Inode]) -> tuple[InodeNumber, ...]:
+        """Those whose rows are to come."""
+        return tuple(one.number for one in inodes if one.number in self.rows or (self.is_partial and one.is_directory))
 
 
 Step: TypeAlias = (
@@ -100,7 +105,7 @@ class _CatchUp:
         copied, limit = self._copied(place[0])
         until = min(until, limit)
         doubtful = () if copied else self._doubtful(mine, until, self._doubts.content)
-        again = () if copied else tuple(inode.number for inode in mine if inode.number in self._doubts.rows)
+        again = () if copied else self._doubts.rows_among(mine)
         wanted = replace(self._wanted(place, until, copied, doubtful), again=again)
         portion = yield from _ask(wanted)
         lacking = self._lacking(portion)
@@ -201,7 +206,8 @@ class _CatchUp:
 
     def _name_some(self, place: Place) -> Generator[Step, Answer, Place]:
         mine, until = self._own(place)
-        doubtful = self._doubtful([inode for inode in mine if inode.is_directory], until, self._doubts.rows)
+        directories = [inode for inode in mine if inode.is_directory]
+        doubtful = self._doubtful(directories, until, set(self._doubts.rows_among(directories)))
         wanted = self._wanted(place, until, LogIndex(0), doubtful)
         portion = yield from _ask(replace(wanted, names=True))
         changes = [change for listing in portion.listings for change in _renamed(self._state, listing)]

@@ -32,7 +32,8 @@ def two_alike() -> tuple[Site, Site, list[InodeNumber]]:
     return home, away, numbers
 
 
-def _silently(site: Site, operation: Operation) -> None:
+def silently(site: Site, operation: Operation) -> None:
+    """Nothing of it is shipped."""
     _dispatch(site.state, operation)
     site.state.put_volume()
 
@@ -45,19 +46,19 @@ def another_owner(site: Site, number: InodeNumber) -> Plant:
 
 def an_attribute_more(site: Site, number: InodeNumber) -> Plant:
     """An extended one."""
-    _silently(site, SetXattr(number, b"user.x", b"y"))
+    silently(site, SetXattr(number, b"user.x", b"y"))
     return Plant({number})
 
 
 def other_bytes(site: Site, number: InodeNumber) -> Plant:
     """As many, of another time."""
-    _silently(site, StoreData(None, (FileData(number, (), ((0, b"WRONG"),), 12345),)))
+    silently(site, StoreData(None, (FileData(number, (), ((0, b"WRONG"),), 12345),)))
     return Plant({number}, {number})
 
 
 def shorter(site: Site, number: InodeNumber) -> Plant:
     """Cut off."""
-    _silently(site, SetAttributes(number, size=2))
+    silently(site, SetAttributes(number, size=2))
     return Plant({number}, {number})
 
 
@@ -71,20 +72,20 @@ def a_hole(site: Site, number: InodeNumber) -> Plant:
 
 def another_name(site: Site, number: InodeNumber) -> Plant:
     """Its time of change is another by that."""
-    _silently(site, Rename(ROOT, b"%d" % number, ROOT, b"renamed"))
+    silently(site, Rename(ROOT, b"%d" % number, ROOT, b"renamed"))
     return Plant({ROOT, number})
 
 
 def gone(site: Site, number: InodeNumber) -> Plant:
     """With its name."""
-    _silently(site, Unlink(ROOT, b"%d" % number))
+    silently(site, Unlink(ROOT, b"%d" % number))
     return Plant({ROOT, number}, {number})
 
 
 def one_too_many(site: Site, _: InodeNumber) -> Plant:
     """The home never had it."""
     number = site.next_number
-    _silently(site, MakeNode(ROOT, b"extra", number, FILE, 0, 0))
+    silently(site, MakeNode(ROOT, b"extra", number, FILE, 0, 0))
     return Plant({ROOT, number})
 
 

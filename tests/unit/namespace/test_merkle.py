@@ -1,5 +1,6 @@
 """The tree of digests: a descent finds exactly what differs, in few questions, and a sync brings only that."""
 
+import stat
 from collections.abc import Callable
 from typing import Final
 from unittest.mock import Mock
@@ -14,14 +15,14 @@ from dwd.model.ids import ROOT, InodeNumber, LogIndex, inode_number
 from dwd.model.inode import Inode
 from dwd.model.region import ROOT_REALM
 from dwd.namespace import comparing, merkle
-from dwd.namespace.commands import SetXattr
+from dwd.namespace.commands import MakeNode, SetAttributes, SetXattr
 from dwd.namespace.comparing import Verdict
 from dwd.namespace.merkle import FAN_OUT, Descent, Span, Tree
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_receiving import Fetch
-from tests.unit.namespace.divergence import PLANTS, Plant, two_alike
-from tests.unit.namespace.sites import Site, found, sync
+from tests.unit.namespace.divergence import PLANTS, Plant, another_owner, other_bytes, silently, two_alike
+from tests.unit.namespace.sites import Site, found, ship, sync
 from tests.unit.namespace.volume import FILE
 
 _INODE: Final = Inode(LogIndex(1), ROOT, FILE, 1, 0, 0, 0, 0, 0)
@@ -194,3 +195,31 @@ def test_a_span_that_differs_in_no_part_is_refused() -> None:
     descent.take([empty], [(b"x",) * FAN_OUT])
     with pytest.raises(BadRequest, match="no part of it"):
         descent.take([empty] * FAN_OUT, [empty] * FAN_OUT)
+
+
+def test_mending_does_not_hide_the_wrong_bytes_of_a_file_that_was_left_out() -> None:
+    """With the home's time of modification it would look right for ever."""
+    home, away, files = two_alike()
+    other_bytes(away, files[1])
+    another_owner(away, files[2])
+    descent, began = _descend(away.state, home.state)[0], [comparing.moment(s.state, home.region) for s in (away, home)]
+    home.do(SetAttributes(files[1], mode=0o600))
+    ship(home, away)
+    here, there = (comparing.look(s.state, home.region, descent.found, with_paths=False) for s in (away, home))
+    verdict = comparing.judge(away.state, descent.found, (began[0], began[1]), (here, there, here))
+    assert verdict.differing == {files[2]}
+    assert sync(home, away, doubts=verdict.doubts)
+    assert _verdict(home, away).doubts.content == {files[1]}
+
+
+def test_mending_after_a_cut_descent_leaves_no_name_of_what_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Though its directory was not found any more."""
+    home, away, files = two_alike()
+    directory = home.make(b"d", mode=stat.S_IFDIR | 0o755).number
+    ship(home, away)
+    silently(away, MakeNode(directory, b"extra", away.next_number, FILE, 0, 0))
+    another_owner(away, files[0])
+    monkeypatch.setattr(merkle, "FOUND_MAX", 1)
+    assert sync(home, away, doubts=_verdict(home, away).doubts)
+    assert away.view() == home.view()
+    away.check()
