@@ -48,7 +48,7 @@ _ANSWER_S_MAX: Final = 60.0  # for another
 _AGAIN_S: Final = 30.0  # a question is repeated while we make our own answer, or the other would give its snapshot up
 _ARRIVAL_S_MAX: Final = 60.0  # fail: for what one has to come to the other
 _ARRIVAL_LOOK_S: Final = 0.1
-_RESTS: Final = 9  # times as long as a comparison took that came to nothing, before the next
+_RESTS: Final = 9  # times as long as a comparison took, before the next: a link may come and go all the time
 
 
 @attrs.define(eq=False)
@@ -82,13 +82,16 @@ class Comparing:
             await next_beat(_LOOK_S)
             for region, progress in self.progress().items():
                 began = trio.current_time()
-                if began < rests_until.get(region, began) or not self._is_due(region, progress):
+                rests = began < rests_until.get(region, began) and not progress.is_just_synced
+                if rests or not self._is_due(region, progress):
                     continue
+                progress.is_just_synced = False
                 try:
                     await self._compare(region, progress)
                 except* DwError as failures:
-                    progress.uncompared, now = str(first_failure(failures)), trio.current_time()
-                    rests_until[region] = now + min(_EVERY_S, _RESTS * (now - began))
+                    progress.uncompared = str(first_failure(failures))
+                now = trio.current_time()
+                rests_until[region] = now + min(_EVERY_S, _RESTS * (now - began))
 
     def _is_due(self, region: RegionId, progress: Progress) -> bool:
         state, last = self.metadata.state, progress.compared

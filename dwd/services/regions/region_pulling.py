@@ -85,6 +85,7 @@ class Progress:
     awaited: Collection[RegionId] = ()  # its next change waits for changes of these
     compared: Compared | None = None  # the last time
     is_to_compare: bool = False  # it was away since, or synced
+    is_just_synced: bool = False  # no comparison was begun since: the next does not wait for a rest to end
     uncompared: str = ""  # why the last attempt came to nothing
     pull: Pull | None = None  # the last
     _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer

@@ -73,7 +73,7 @@ class RegionSyncer:
         except* DwError as failures:
             await self._broken_off(first_failure(failures))
         else:
-            self._progress.is_to_compare = True
+            self._progress.is_to_compare = self._progress.is_just_synced = True
             _log.info("all of region %d is here: what it does from now on follows", region)
         finally:
             await self._remove_unnamed()

@@ -72,6 +72,7 @@ class _Pair:
     progress: Progress = attrs.field(factory=lambda: Progress(Staleness(0.0)))
     asked: list[RegionRequest] = attrs.field(factory=list)
     mended: int = 0
+    way_s: float = 0.1  # of a question
     telling: Telling = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -90,7 +91,7 @@ class _Pair:
         self.progress.whole, self.mended = True, self.mended + 1
 
     async def ask(self, region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
-        await trio.sleep(0.1)
+        await trio.sleep(self.way_s)
         self.before(request)
         self.asked.append(request)
         reply = await self._answer(self.away.volume.region, request)
@@ -280,3 +281,15 @@ async def test_an_older_region_is_answered_when_all_is_even(autojump_clock: Mock
         merging_sites.exchange(three, 1)
         answer = await service.digests(us.number, AskDigests(comparing.moment(us.state, eu.number).position))
         assert [realm for realm, _ in answer.digests] == [ROOT_REALM]
+
+
+async def test_comparisons_rest_though_the_link_comes_and_goes(autojump_clock: MockClock) -> None:
+    """Each reads all rows in both regions. Only the one behind a sync does not wait."""
+    home, away, _ = divergence.two_alike()
+    pair = _Pair(home.state, away.state, way_s=10)
+    async with _each(1, lambda: setattr(pair.progress, "is_to_compare", True)), trio.open_nursery() as nursery:
+        nursery.start_soon(pair.run, 250)
+        await trio.sleep(150)
+        assert pair.asked.count(BeginComparing()) == 1
+        await pair.sync(home, away)
+    assert pair.asked.count(BeginComparing()) == 2
