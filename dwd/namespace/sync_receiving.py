@@ -61,6 +61,10 @@ class Doubts:
         """Those whose rows are to come."""
         return tuple(one.number for one in inodes if one.number in self.rows or (self.is_partial and one.is_directory))
 
+    def without_files(self) -> "Doubts":
+        """Those whose bytes were to come are left as they are: with the home's rows they would look right."""
+        return Doubts(self.rows - self.content, is_partial=self.is_partial)
+
 
 Step: TypeAlias = (
     Wanted | Fetch | Merge | Transfer

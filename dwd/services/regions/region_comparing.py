@@ -112,13 +112,13 @@ class Comparing:
         if descent.is_cut and not verdict.differing:
             raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed while it was compared")
         paths = await self._paths(region, sorted(verdict.differing)[: comparing.NAMED_MAX])
-        tried = progress.compared.verdict if progress.compared and progress.is_to_compare else Verdict()
+        tried = progress.compared.verdict if progress.compared else Verdict()
         progress.compared, progress.uncompared = Compared(trio.current_time(), verdict, paths), ""
         progress.is_to_compare = False
         level, counts = logging.WARNING if paths else logging.INFO, (len(verdict.differing), verdict.left_out)
         told = "".join(f"; {path}" for path in paths)
         _log.log(level, "compared with region %d: %d inodes differ, %d changed meanwhile%s", region, *counts, told)
-        if verdict.mendable - tried.mendable:  # else it has just been tried in vain: again in an hour
+        if verdict.mendable - tried.mendable:  # else it was tried in vain, and each try holds the feed up
             self.mend(region)
 
     async def _descend(self, region: RegionId) -> tuple[Descent, tuple[Moment, Moment]]:

@@ -15,7 +15,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import BadRequest, DwError, Overloaded
+from dwd.model.errors import BadRequest, DwError, Overloaded, Unreachable
 from dwd.model.ids import LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.region import RegionId
@@ -165,9 +165,20 @@ class RegionSyncer:
         return StoreData(promised, tuple(files))
 
     async def _fetch(self, coming: _Coming, request: FetchFiles) -> None:
-        segment = await self._way.store(request.length, None, request)
+        try:
+            segment = await self._way.store(request.length, None, request)
+        except DwError as failure:
+            if not isinstance(failure, Unreachable):
+                self._do_without_doubted_bytes()
+            raise
         self._unnamed[segment.id] = coming.segment = segment
         coming.here.set()
+
+    def _do_without_doubted_bytes(self) -> None:
+        """If the home cannot read them, no sync that asks for them ends, and nothing else comes meanwhile."""
+        if (last := self._progress.compared) is not None:
+            verdict = attrs.evolve(last.verdict, doubts=last.verdict.doubts.without_files())
+            self._progress.compared = attrs.evolve(last, verdict=verdict)
 
     async def _log_all(self, but: int) -> None:
         """Log what is in hand, but for the last so many."""

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.geo.lagging import Staleness
-from dwd.model.errors import NothingToDo, ProtocolMismatch, Unreachable
+from dwd.model.errors import DwError, NothingToDo, ProtocolMismatch, SegmentLost, Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.region import ROOT_REALM, RegionId
 from dwd.namespace import comparing
@@ -128,6 +128,7 @@ class _Pair:
         async def ask(region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
             if not isinstance(request, FetchFiles):
                 return await self.ask(region, request, timeout_s)
+            self.before(request)
             fetched.append(request)
             reply, payload = await there.feeding.files(request)
             return reply, bytes(payload)
@@ -169,17 +170,18 @@ async def test_what_differs_in_silence_is_found_and_only_that_travels(autojump_c
     assert (pair.compared.paths, pair.mended) == ((), 1)
 
 
-async def test_what_a_sync_has_not_mended_is_tried_once_an_hour(autojump_clock: MockClock) -> None:
-    """And stays a finding."""
+async def test_what_a_sync_has_not_mended_is_not_tried_again(autojump_clock: MockClock) -> None:
+    """It stays a finding, until something else differs."""
     home, away, files = divergence.two_alike()
     pair = _Pair(home.state, away.state)
     divergence.another_owner(away, files[0])
     await pair.run(20)
     await pair.sync(home, away)
     divergence.another_owner(away, files[0])
-    await pair.run(3000)
+    await pair.run(3700)
     assert (pair.compared.paths, pair.mended) == ((f"/{files[0]}",), 1)
-    await pair.run(700)
+    divergence.another_owner(away, files[1])
+    await pair.run(3700)
     assert pair.mended == 2
 
 
@@ -293,3 +295,25 @@ async def test_comparisons_rest_though_the_link_comes_and_goes(autojump_clock: M
         assert pair.asked.count(BeginComparing()) == 1
         await pair.sync(home, away)
     assert pair.asked.count(BeginComparing()) == 2
+
+
+@pytest.mark.parametrize("failure", [SegmentLost("it is lost"), Unreachable("the wire is cut")], ids=["lost", "cut"])
+async def test_bytes_that_the_home_cannot_read_hold_nothing_up(autojump_clock: MockClock, failure: DwError) -> None:
+    """The next sync ends without them, and the file is still found. If it was only the link, they are asked again."""
+    home, away, files = divergence.two_alike()
+    divergence.other_bytes(away, files[0])
+    pair, is_lost = _Pair(home.state, away.state), isinstance(failure, SegmentLost)
+    await pair.run(20)
+
+    def fail(request: RegionRequest) -> None:
+        if isinstance(request, FetchFiles):
+            raise failure
+
+    pair.before = fail
+    await pair.sync(home, away)
+    await pair.sync(home, away)
+    assert pair.progress.problem == ("" if is_lost else "the wire is cut")
+    pair.before = lambda _: None
+    await pair.sync(home, away)
+    await pair.run(20)
+    assert (pair.compared.paths, pair.mended) == ((f"/{files[0]}",) if is_lost else (), 1)
