@@ -159,6 +159,8 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         ConflictOperations(metadata, reader),
         pacing,
         FailOver(metadata, peering.regions, BootClock(), levels),
-        Comparing(metadata, snapshots, peering.regions, lambda: replicating.progress, replicating.sync),
+        Comparing(
+            metadata, snapshots, peering.regions, lambda: replicating.progress, replicating.sync, strays.keep_differing
+        ),
         StrongReads(metadata, peering.regions, levels),
     )

@@ -51,6 +51,7 @@ class Verdict:
     mendable: frozenset[InodeNumber] = frozenset()  # of those: a whole sync can put the home's in their place
     doubts: Doubts = attrs.field(factory=Doubts)  # what that is to ask for
     left_out: int = 0  # inodes that changed meanwhile
+    at_stake: frozenset[InodeNumber] = frozenset()  # of the mendable: ours would be removed, or get other bytes
 
 
 def moment(state: State, home: RegionId) -> Moment:
@@ -112,7 +113,8 @@ def judge(
     # The rows of what was left out come, too: a busy directory may have the name of what is to go, or lack one.
     # But no row of a file without its bytes: its size and time are all that tells of wrong ones.
     doubts = Doubts(mendable | (replaceable - unlike), mendable & unlike, len(found) >= merkle.FOUND_MAX)
-    return Verdict(differing, mendable, doubts if mendable else Doubts(), len(found) - len(differing))
+    at_stake = frozenset(one for one in mendable if one in after and (one in unlike or one not in there))
+    return Verdict(differing, mendable, doubts if mendable else Doubts(), len(found) - len(differing), at_stake)
 
 
 def _has_stayed(now: Leaf | None, digest: bytes, since: LogIndex) -> bool:

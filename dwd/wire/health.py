@@ -91,7 +91,7 @@ REGION_DIFFERS: Final = _code(
     "`dwd region status` names the paths. What has one home is sent again; else write the right version anew.",
 )  # fmt: skip
 REGION_UNSHIPPED: Final = _code(
-    "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files of a replaced home that the new one never had",
+    "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files that a new home never had, or that differed",
     "Look through `unshipped` of its data folder, copy back what is wanted, and delete what is in it.",
 )  # fmt: skip
 METADATA_MIRRORS: Final = _code(

@@ -1,12 +1,12 @@
 """Anti-entropy: compare what is here with each home, every hour, after it was away, and after each whole sync (ADR 27).
 
 Rules: nothing stands still for it. What differs is a finding, with paths. Of a realm that has one home a whole sync
-then brings those inodes again; of an active-active one either side may have what the other lacks, so nothing is
-overwritten. A comparison changes nothing: broken off, it says why, and is due again.
+then brings those inodes again, once ours are copied aside; of an active-active one either side may have what the other
+lacks, so nothing is overwritten. A comparison changes nothing: broken off, it says why, and is due again.
 """
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
@@ -53,13 +53,14 @@ _RESTS: Final = 9  # times as long as a comparison took, before the next: a link
 
 @attrs.define(eq=False)
 class Comparing:
-    """Any node answers; the leader asks. `mend`: have a whole sync of a region."""
+    """Any node answers; the leader asks. `mend`: have a whole sync of a region; `keep`: copy files aside before."""
 
     metadata: Metadata
     snapshots: Snapshots
     calls: RegionCalls
     progress: Callable[[], Mapping[RegionId, Progress]]
     mend: Callable[[RegionId], None]
+    keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]]
 
     async def leaves(self, request: AskLeaves) -> Leaves:
         """Raises NothingToDo: a whole sync is under way; Overloaded: what the other has does not come; BadRequest."""
@@ -113,13 +114,28 @@ class Comparing:
             raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed while it was compared")
         paths = await self._paths(region, sorted(verdict.differing)[: comparing.NAMED_MAX])
         tried = progress.compared.verdict if progress.compared else Verdict()
-        progress.compared, progress.uncompared = Compared(trio.current_time(), verdict, paths), ""
+        is_new = bool(verdict.mendable - tried.mendable)  # else it was tried in vain, and each try holds the feed up
+        unmended = await self._prepare(region, verdict) if is_new else ""
+        if unmended:
+            verdict = attrs.evolve(verdict, mendable=tried.mendable)  # it has not been tried
+        progress.compared, progress.uncompared = Compared(trio.current_time(), verdict, paths, unmended), ""
         progress.is_to_compare = False
         level, counts = logging.WARNING if paths else logging.INFO, (len(verdict.differing), verdict.left_out)
         told = "".join(f"; {path}" for path in paths)
         _log.log(level, "compared with region %d: %d inodes differ, %d changed meanwhile%s", region, *counts, told)
-        if verdict.mendable - tried.mendable:  # else it was tried in vain, and each try holds the feed up
+        if is_new and not unmended:
             self.mend(region)
+
+    async def _prepare(self, region: RegionId, verdict: Verdict) -> str:
+        """Keep what a mending would destroy: the home may be the one that is wrong. Says why that cannot be done."""
+        if verdict.doubts.is_partial:
+            return "more may differ than was found"
+        try:
+            if verdict.at_stake:
+                await self.keep(region, verdict.at_stake)
+        except DwError as failure:
+            return str(failure)
+        return ""
 
     async def _descend(self, region: RegionId) -> tuple[Descent, tuple[Moment, Moment]]:
         """What differs between a snapshot of ours and one of the other, and the moments of these."""

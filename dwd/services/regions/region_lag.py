@@ -58,13 +58,15 @@ class RegionLag:
     def symptoms(self) -> Iterator[Symptom]:
         """What is wrong with other regions, or on the way to them."""
         if self.regions.me and (kept := len(self.kept())):
-            text = f"{kept} folders in `unshipped` of this node's data folder have files that a new home never had"
+            text = f"{kept} folders in `unshipped` of this node's data folder have files that their home does not have"
             yield Symptom(health.REGION_UNSHIPPED, "this node", text)
         for row in self.shown():
             if row.differing:
                 text = f"{row.differing} files and directories whose home is region {row.name} are not here as there"
                 first = ", ".join(row.differing_paths[:_PATHS_TOLD])
-                yield Symptom(health.REGION_DIFFERS, f"region {row.name}", f"{text}, such as {first}")
+                yield Symptom(
+                    health.REGION_DIFFERS, f"region {row.name}", f"{text}, such as {first}{self._unmended(row)}"
+                )
             if row.state == "away" and row.lag_seconds > _AWAY_S:
                 text = f"nothing has come from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
                 yield Symptom(health.REGION_AWAY, f"region {row.name}", text)
@@ -72,6 +74,13 @@ class RegionLag:
                 text = f"{row.lag_commands} changes have not crossed to or from region {row.name} yet"
                 times = f"the oldest for {row.lag_seconds:.0f} s; the target is {self.target.seconds:g} s"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}, {times}")
+
+    def _unmended(self, row: RegionRow) -> str:
+        last = self.replicating.progress[RegionId(row.id)].compared
+        if last is None or not last.unmended:
+            return ""
+        advice = f"save what is right here; then `dwd region sync {row.name}` overwrites and removes ours"
+        return f"; they are not sent again, for ours cannot be kept ({last.unmended}): {advice}"
 
     def check_removable(self, name: str) -> None:
         """Raises UnknownRegion; RegionRefused: something of it is nowhere else, as far as is known here."""

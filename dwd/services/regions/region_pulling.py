@@ -72,6 +72,7 @@ class Compared:
     when: float  # trio's
     verdict: Verdict
     paths: tuple[str, ...]  # of some of what differs, as people may see them
+    unmended: str = ""  # why ours could not be copied aside, so that no whole sync was asked for
 
 
 @attrs.define

@@ -1,8 +1,9 @@
 """Regions compare what they show, also while they change it: what differs is named, and only that is sent again."""
 
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager, nullcontext
+from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
@@ -12,19 +13,23 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from dwd.adapters.kept_files import KeptFiles
 from dwd.geo.lagging import Staleness
 from dwd.model.errors import DwError, NothingToDo, ProtocolMismatch, SegmentLost, Unreachable
-from dwd.model.ids import ROOT
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import ROOT_REALM, RegionId
-from dwd.namespace import comparing
+from dwd.namespace import comparing, merkle
 from dwd.namespace.commands import Reap, SetAttributes, Unlink
 from dwd.namespace.state import State
 from dwd.namespace.store import Store
+from dwd.services.files.reading import FileReader
 from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions import stray_keeping
 from dwd.services.regions.region_comparing import Comparing
 from dwd.services.regions.region_pulling import Compared, Progress, Way
 from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.services.regions.region_telling import Telling
+from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import (
     AskBranches,
@@ -72,6 +77,7 @@ class _Pair:
     progress: Progress = attrs.field(factory=lambda: Progress(Staleness(0.0)))
     asked: list[RegionRequest] = attrs.field(factory=list)
     mended: int = 0
+    keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]] = _nothing
     way_s: float = 0.1  # of a question
     telling: Telling = attrs.field(init=False)
 
@@ -85,7 +91,13 @@ class _Pair:
     def service(self, state: State) -> Comparing:
         metadata = cast("Metadata", SimpleNamespace(state=state, refresh=_nothing))
         followed = {self.home.volume.region: self.progress}
-        return Comparing(metadata, Snapshots(*self._parts(state)), self, lambda: followed, self._mend)
+        return Comparing(metadata, Snapshots(*self._parts(state)), self, lambda: followed, self._mend, self.keep)
+
+    def keep_in(self, data: Path, away: Site) -> None:
+        reader = FileReader(away.state, Region(away, World()).segments)
+        self.keep = StrayKeeping(
+            Snapshots(*self._parts(away.state)), reader, away.state, KeptFiles(data)
+        ).keep_differing
 
     def _mend(self, _: RegionId) -> None:
         self.progress.whole, self.mended = True, self.mended + 1
@@ -317,3 +329,37 @@ async def test_bytes_that_the_home_cannot_read_hold_nothing_up(autojump_clock: M
     await pair.sync(home, away)
     await pair.run(20)
     assert (pair.compared.paths, pair.mended) == ((f"/{files[0]}",) if is_lost else (), 1)
+
+
+async def test_what_a_mending_destroys_is_kept_before(autojump_clock: MockClock, tmp_path: Path) -> None:
+    """It is the home that is wrong."""
+    home, away, files = divergence.two_alike()
+    for plant, number in zip((divergence.gone, divergence.shorter, divergence.another_owner), files, strict=False):
+        plant(home, number)
+    pair = _Pair(home.state, away.state)
+    pair.keep_in(tmp_path, away)
+    await pair.run(20)
+    (folder,) = KeptFiles(tmp_path).names()
+    assert _contents(Path(folder)) == {str(number): b"bytes of %d" % number for number in files[:2]}
+    assert pair.mended == 1
+
+
+def _contents(folder: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in folder.iterdir()}
+
+
+@pytest.mark.parametrize(("module", "bound"), [(stray_keeping, "_DIFFERING_BYTES_MAX"), (merkle, "FOUND_MAX")])
+async def test_what_cannot_be_kept_is_not_mended_unasked(
+    autojump_clock: MockClock, tmp_path: Path, module: object, bound: str
+) -> None:
+    """It is too large, or not all of it is known. The next comparison tries again."""
+    home, away, files = divergence.two_alike()
+    divergence.gone(home, files[0])
+    pair = _Pair(home.state, away.state)
+    pair.keep_in(tmp_path, away)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, bound, 1)
+        await pair.run(20)
+    assert (pair.compared.paths[0], bool(pair.compared.unmended), pair.mended) == ("/", True, 0)
+    await pair.run(3700)
+    assert (pair.compared.unmended, pair.mended) == ("", 1)
