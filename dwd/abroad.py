@@ -25,6 +25,7 @@ from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.conflict_operations import ConflictOperations
 from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.recent_reads import RecentReads
 from dwd.services.regions.region_comparing import Comparing
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_forwarding import ChangesOfOthers, Forwarding
@@ -61,6 +62,7 @@ class Abroad:
     fail_over: FailOver
     comparing: Comparing
     strong: StrongReads
+    recent: RecentReads
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -77,6 +79,7 @@ class Abroad:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.telling.run)
             nursery.start_soon(self.fail_over.run)
+            nursery.start_soon(self.recent.run)
 
     @property
     def at_verbs(self) -> RegionVerbs:
@@ -163,4 +166,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
             metadata, snapshots, peering.regions, lambda: replicating.progress, replicating.sync, strays.keep_differing
         ),
         StrongReads(metadata, peering.regions, levels),
+        RecentReads(metadata, peering.regions, BootClock(), target.stale_reads_s),
     )

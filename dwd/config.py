@@ -73,6 +73,7 @@ class ServeOptions:
     trace_slow_ms: float | None = None  # what takes so long is traced in any case
     region_lag_target_s: float | None = None  # within which every change is to be in the other regions
     region_lag_bounded: bool = False  # changes wait while it is missed
+    region_stale_reads_s: float | None = None  # reads are refused while the news of their home are older
 
     def settings(self) -> dict[str, str]:
         """The settings that are set, as text."""
@@ -99,6 +100,7 @@ class ServeOptions:
             "trace_slow_ms": None if self.trace_slow_ms is None else f"{self.trace_slow_ms:g}",
             "region_lag_target_s": None if self.region_lag_target_s is None else f"{self.region_lag_target_s:g}",
             "region_lag_bounded": "true" if self.region_lag_bounded else None,
+            "region_stale_reads_s": None if self.region_stale_reads_s is None else f"{self.region_stale_reads_s:g}",
             "metrics_interval_s": None if self.metrics_interval_s is None else f"{self.metrics_interval_s:g}",
         }
         return {name: text for name, text in texts.items() if text is not None}
@@ -125,7 +127,9 @@ class ServeOptions:
     @property
     def lag_target(self) -> LagTarget:
         """How far other regions may be behind."""
-        return LagTarget(self.region_lag_target_s or LagTarget().seconds, self.region_lag_bounded)
+        return LagTarget(
+            self.region_lag_target_s or LagTarget().seconds, self.region_lag_bounded, self.region_stale_reads_s
+        )
 
     @property
     def tracing(self) -> TracingWanted | None:
@@ -196,6 +200,7 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     trace_slow_ms: float | None = None
     region_lag_target_s: Annotated[float, msgspec.Meta(ge=1, le=_LAG_S_MAX)] | None = None
     region_lag_bounded: bool = False
+    region_stale_reads_s: Annotated[float, msgspec.Meta(ge=1, le=_LAG_S_MAX)] | None = None
 
 
 def default_data() -> Path:
@@ -301,6 +306,7 @@ def with_config(given: ServeOptions) -> ServeOptions:
         trace_slow_ms=file.trace_slow_ms,
         region_lag_target_s=file.region_lag_target_s,
         region_lag_bounded=file.region_lag_bounded,
+        region_stale_reads_s=file.region_stale_reads_s,
     )
     _check_policy(path, options)
     _check_metrics(path, options)

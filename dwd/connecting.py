@@ -187,7 +187,7 @@ class _Serving:
         writer = FileWriter(metadata, self.segments, space, self.mounts.recalling)
         freshness = Freshness(metadata.state, consensus.reads, consensus.standing)
         others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness, lambda s: peer_of(s).pid)
-        return MountServices(*others, self.tracing, abroad.forwarding, abroad.levels, abroad.strong)
+        return MountServices(*others, self.tracing, abroad.forwarding, abroad.levels, abroad.strong, abroad.recent)
 
 
 def _serving(ground: Ground, state: State) -> _Serving:

@@ -72,7 +72,7 @@ class MountConnection:
         self._held_bytes = 0
         self._eased = trio.Event()  # replaced each time that less is in hand
         self._stale: dict[ReadLevel, list[_Query]] = {}  # queries of this turn that the state is too old for
-        self._strong = StrongQueries(services.strong, self._answer, self._refuse, self._until_room)
+        self._strong = StrongQueries(services.strong, services.recent, self._answer, self._refuse, self._until_room)
         self._nursery: trio.Nursery | None = None
         self._traces = RequestTraces(services.tracing, lambda: self._mount.session if self._mount else b"")
 

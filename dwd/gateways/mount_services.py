@@ -12,6 +12,7 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.files.storing import FileWriter
 from dwd.services.metadata.freshness import Freshness
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.recent_reads import RecentReads
 from dwd.services.regions.region_forwarding import Forwarding
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.strong_reads import StrongReads
@@ -34,3 +35,4 @@ class MountServices:
     forwarding: Forwarding
     levels: Levels
     strong: StrongReads
+    recent: RecentReads

@@ -1,6 +1,7 @@
 """A mount's queries in realms of level Strong: made as any other, between two looks at what all regions have.
 
 They are not in the connection's hand while they wait for other regions, for that would hold up all else of the mount.
+Those of a realm that may be older here than `region_stale_reads_s` go the same way, mostly to be refused.
 """
 
 from collections.abc import Awaitable, Callable
@@ -12,8 +13,10 @@ import trio
 from dwd.codec.memory import Buffer
 from dwd.gateways.mount_queries import QUERIES, brings, failed
 from dwd.model.errors import DwError, Overloaded
+from dwd.model.ids import ROOT
 from dwd.model.region import RealmId
 from dwd.model.units import MIB
+from dwd.services.regions.recent_reads import RecentReads
 from dwd.services.regions.strong_reads import StrongReads
 from dwd.wire import messages as wire
 
@@ -36,6 +39,7 @@ class StrongQueries:
     """Those of one connection."""
 
     reads: StrongReads
+    recent: RecentReads
     answer: Callable[[int, Answer, Buffer], None]
     refuse: Callable[[int, DwError], None]
     until_room: Callable[[], Awaitable[None]]  # in the connection's hand
@@ -46,7 +50,13 @@ class StrongQueries:
     def realm_of(self, correlation: int, request: wire.Request) -> RealmId | None:
         """Of a query that is one of these, unless it is being made: it comes again if a lease was in its way."""
         about = QUERIES.get(type(request))
-        return None if about is None or correlation in self.held else self.reads.realm_of(about(request))
+        if about is None or correlation in self.held:
+            return None
+        number = about(request)
+        realm = self.reads.realm_of(number)
+        if realm is not None or (number == ROOT and not isinstance(request, wire.Lookup | wire.ReadDirectory)):
+            return realm  # the root itself is told however old it is: mounting and unmounting look at it
+        return self.recent.realm_of(number)
 
     def admit(
         self, correlation: int, query: wire.Request, realm: RealmId, dispatch: Callable[[], None]
@@ -69,6 +79,7 @@ class StrongQueries:
         return task
 
     async def _ask(self, correlation: int, realm: RealmId, dispatch: Callable[[], None]) -> None:
+        await self.recent.until_recent(realm)
         async with self.reads.reading(realm):
             await self.until_room()
             held = self.held.setdefault(correlation, _Held())

@@ -89,3 +89,4 @@ class LagTarget(msgspec.Struct, frozen=True):
 
     seconds: float = 60.0
     is_bound: bool = False  # no change is acknowledged while an older one than that is in no other region
+    stale_reads_s: float | None = None  # nothing is read of a home whose news are older; None: it is, however old

@@ -138,7 +138,7 @@ class Daemon(Process):
         files = (FileReader(self.state, _UNUSED), FileWriter(metadata, _UNUSED, _SPACE, mounts.recalling))
         freshness, tracing = Freshness(self.state, self, self), Tracing(clock, None, "")
         return MountServices(
-            metadata, mounts, orphans, *files, _SPACE, freshness, lambda _: 0, tracing, *[_NO_REGIONS] * 3
+            metadata, mounts, orphans, *files, _SPACE, freshness, lambda _: 0, tracing, *[_NO_REGIONS] * 4
         )
 
     async def main(self) -> None:

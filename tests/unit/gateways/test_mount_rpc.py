@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from dwd.adapters.wall_clock import SystemClock
+from dwd.adapters.wall_clock import BootClock, SystemClock
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.gateways import mount_rpc
 from dwd.gateways.mount_rpc import MountConnection
@@ -24,6 +24,7 @@ from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import MIB
 from dwd.namespace.commands import RemoveXattr
 from dwd.namespace.state import State
+from dwd.ports import RegionCalls
 from dwd.services.files.mounts import Mount, Mounts
 from dwd.services.files.orphans import Orphanage
 from dwd.services.files.reading import FileReader
@@ -31,6 +32,7 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.files.storing import FileWriter
 from dwd.services.metadata.freshness import Freshness
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.recent_reads import RecentReads
 from dwd.services.regions.region_forwarding import Forwarding
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.strong_reads import StrongReads
@@ -159,6 +161,7 @@ class Services:
             cast("Forwarding", self),
             cast("Levels", self),
             cast("StrongReads", self.abroad),
+            RecentReads(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
         )
 
     async def answer(self, *, is_fresh: bool) -> None:
