@@ -137,7 +137,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     reader = FileReader(metadata.state, segments)
     strays = StrayKeeping(snapshots, reader, metadata.state, kept)
     pacing = Pacing(metadata.state, SystemClock())
-    replicating = Replicating(metadata, segments, space, peering.regions, strays.keep, pacing.rate)
+    replicating = Replicating(metadata, segments, space, peering.regions, strays.keep, pacing.rate, target.seconds)
     realms = RealmSettings(regions, peering.regions)
     levels = Levels(metadata.state, BootClock(), target)
     mounts.is_lag_bounded = target.is_bound

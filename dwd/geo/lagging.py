@@ -29,6 +29,25 @@ class Staleness:
 
 
 @attrs.define
+class Arrivals:
+    """The changes that came from a region, and how many of them within the target."""
+
+    target_s: float
+    count: int = 0
+    in_time: int = 0
+
+    def note(self, seconds: float) -> None:
+        """One has come, so long after it was made."""
+        self.count += 1
+        self.in_time += seconds <= self.target_s
+
+    @property
+    def share(self) -> float | None:
+        """Of those in time; None: none has come."""
+        return self.in_time / self.count if self.count else None
+
+
+@attrs.define
 class Probes:
     """The last questions to a region that are answered at once."""
 

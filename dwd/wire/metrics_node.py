@@ -135,6 +135,11 @@ _REGION: Final = Label("region", most=REGIONS_MAX)
 GEO_LAG: Final = gauge("dwfs_geo_lag_seconds", "For how long something has not crossed yet; 0: nothing waits.", _REGION)
 GEO_LAG_BYTES: Final = gauge("dwfs_geo_lag_bytes", "Bytes of file data that have not crossed yet.", _REGION)
 GEO_LAG_COMMANDS: Final = gauge("dwfs_geo_lag_commands", "Changes that have not crossed yet.", _REGION)
+GEO_ARRIVED: Final = counter("dwfs_geo_arrived_total", "Changes that came from the region.", _REGION)
+GEO_IN_TIME: Final = counter("dwfs_geo_arrived_in_time_total", "Those of them within region_lag_target_s.", _REGION)
+GEO_IN_TIME_SHARE: Final = gauge(
+    "dwfs_geo_in_time_ratio", "Their share, since this node began to follow the region; 1 while none has come.", _REGION
+)
 GEO_HEARD: Final = gauge("dwfs_geo_region_heard", "1: the region answers; 0: see dwd region ls.", _REGION)
 
 # ---- mounts, as the node sees them ----
@@ -199,7 +204,7 @@ NODE_METRICS: Final = (
     *(RAFT_ROLE, RAFT_TERM, RAFT_HAS_LEADER, RAFT_LEADERLESS, RAFT_VOTERS, RAFT_LAST, RAFT_COMMITTED, RAFT_APPLIED),
     *(RAFT_DURABLE, RAFT_LAG, NODE_HEARD, WAL_SIZE, WAL_RECORDS, WAL_SYNCS, WAL_SYNC_SECONDS, WAL_BARRIERS),
     *(STORE_PENDING_ROWS, STORE_PENDING, STORE_CACHED_ROWS, STORE_CACHED, STORE_READS, STORE_FLUSHES, STORE_FLUSHED),
-    *(GEO_LAG, GEO_LAG_BYTES, GEO_LAG_COMMANDS, GEO_HEARD),
+    *(GEO_LAG, GEO_LAG_BYTES, GEO_LAG_COMMANDS, GEO_ARRIVED, GEO_IN_TIME, GEO_IN_TIME_SHARE, GEO_HEARD),
     *(
         MOUNTS,
         MOUNTS_EXCLUSIVE,

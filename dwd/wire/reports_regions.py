@@ -29,6 +29,9 @@ class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
     limit: ByteCount = 0  # a second, that may go to it, and come from it, now; 0: no bound
     limits: tuple[str, ...] = ()  # the same by time of day: "HH:MM MIB", from when on (UTC), and MiB a second
     rpo_seconds: Seconds = 0.0  # the age of our oldest change that it lacks: what it would not have if we were lost now
+    arrived: int = 0  # changes that came from it since the node that leads began to follow it
+    arrived_in_time: int = 0  # those of them that took no longer than the target
+    in_time_share: float | None = None  # the one by the other; None: none has come
     round_trip_ms: float = 0.0  # 0: not known yet
     loss: float = 0.0  # the share of our last twenty probes that it has not answered
     one_way: bool = False  # it reaches us, and we do not reach it

@@ -100,7 +100,7 @@ class RegionLag:
         """One for each that was not removed."""
         for region in region_rows.regions(self.regions.metadata.state):
             if region.is_present:
-                yield self._own(region) if region.id == self.regions.me else self._with_comparison(self._other(region))
+                yield (self._own(region) if region.id == self.regions.me else self._with_progress(self._other(region)))
 
     def _own(self, region: RegionRecord) -> RegionRow:
         about = {
@@ -137,9 +137,13 @@ class RegionLag:
             one_way=bool(problem) and probes.is_one_way,
         )
 
-    def _with_comparison(self, row: RegionRow) -> RegionRow:
+    def _with_progress(self, row: RegionRow) -> RegionRow:
         progress = self.replicating.progress.get(RegionId(row.id))
-        if progress is None or not comparing.realms_of(self.regions.metadata.state, RegionId(row.id)):
+        if progress is None:
+            return row
+        came = progress.arrivals
+        row = replace(row, arrived=came.count, arrived_in_time=came.in_time, in_time_share=came.share)
+        if not comparing.realms_of(self.regions.metadata.state, RegionId(row.id)):
             return row
         row, last = replace(row, uncompared=progress.uncompared), progress.compared
         if last is None:

@@ -17,14 +17,14 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.geo.lagging import Staleness
+from dwd.geo.lagging import Arrivals, Staleness
 from dwd.geo.pulling import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
-from dwd.model.region import RealmId, RegionId
+from dwd.model.region import LagTarget, RealmId, RegionId
 from dwd.model.segment import Segment
-from dwd.model.units import MIB
+from dwd.model.units import MIB, NS_PER_S
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import Replicate, Shipped, StoreData
 from dwd.namespace.comparing import Verdict
@@ -80,6 +80,7 @@ class Progress:
     """How it goes with one region, for those who ask. Times are trio's."""
 
     staleness: Staleness
+    arrivals: Arrivals = attrs.field(factory=lambda: Arrivals(LagTarget().seconds))
     problem: str = ""  # why nothing comes
     unlogged: Unlogged | None = None  # the last
     whole: bool = False  # a whole sync is to come, though the state does not say so
@@ -301,10 +302,18 @@ class RegionPuller:
             await self._remove_unnamed(named)
             await trio.sleep(_REFUSED_S)
         else:
+            self._count(effect.entries)
             await self._remove_unnamed(named)
         record = self._record
         pull.logged(effect.upto, LogIndex(0) if record is None else record.applied)
         self._logged.set()
+
+    def _count(self, entries: Sequence[Shipped]) -> None:
+        """Those that were applied, from the time of its log to that of ours; the others come again."""
+        record, now = self._record, self._metadata.state.logged
+        for entry in entries:
+            if record is not None and entry.index <= record.applied:
+                self._progress.arrivals.note((now - entry.time) / NS_PER_S)
 
     def _refused(self, after: LogIndex, failure: DwError) -> None:
         """It is said once, however often it is tried."""

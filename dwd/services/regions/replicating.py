@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.geo.lagging import Staleness
+from dwd.geo.lagging import Arrivals, Staleness
 from dwd.model.errors import DwError, NothingToDo
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import merging, region_rows
@@ -37,7 +37,7 @@ class _Followed:
 class Replicating:
     """One task of the node that leads."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917 - the services of a node, and two settings
         self,
         metadata: Metadata,
         segments: Segments,
@@ -45,12 +45,15 @@ class Replicating:
         calls: RegionCalls,
         keep: Callable[[RegionId], Awaitable[None]],
         rate: Callable[[RegionId], int],
+        target_s: float,
     ) -> None:
         """`keep`: save what is here and is not that region's, before a whole sync takes its place.
 
         `rate`: bytes a second that may come from a region now; 0: no bound.
+        `target_s`: within which changes are to come.
         """
         self._rate = rate
+        self._target_s = target_s
         self._keep = keep
         self._metadata = metadata
         self._segments = segments
@@ -86,7 +89,8 @@ class Replicating:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
                     for region in wanted - self._followed.keys():
-                        self._followed[region] = one = _Followed(Progress(Staleness(trio.current_time())))
+                        progress = Progress(Staleness(trio.current_time()), Arrivals(self._target_s))
+                        self._followed[region] = one = _Followed(progress)
                         nursery.start_soon(self._follow, region, one)
                     for region in self._followed.keys() - wanted:
                         self._followed.pop(region).scope.cancel()

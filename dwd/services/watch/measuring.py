@@ -173,6 +173,10 @@ class Measuring:
         yield Reading(m.GEO_LAG, {(one.name,): one.lag_seconds for one in others})
         yield Reading(m.GEO_LAG_BYTES, {(one.name,): one.lag_bytes for one in others})
         yield Reading(m.GEO_LAG_COMMANDS, {(one.name,): one.lag_commands for one in others})
+        yield Reading(m.GEO_ARRIVED, {(one.name,): one.arrived for one in others})
+        yield Reading(m.GEO_IN_TIME, {(one.name,): one.arrived_in_time for one in others})
+        shares = {one.name: 1.0 if one.in_time_share is None else one.in_time_share for one in others}
+        yield Reading(m.GEO_IN_TIME_SHARE, {(name,): share for name, share in shares.items()})
         yield Reading(m.GEO_HEARD, {(one.name,): one.state != "away" for one in others})
 
     def _store(self) -> Iterator[Reading]:

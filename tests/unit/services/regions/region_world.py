@@ -14,7 +14,7 @@ from dwd.geo.lagging import Staleness
 from dwd.model.errors import NotAMember, Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
-from dwd.model.region import ROOT_REALM, GeoLevel, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
 from dwd.namespace import region_rows, witnessing
 from dwd.namespace.commands import Command, MakeNode, Operation, Replicate
@@ -126,7 +126,7 @@ class Region:
             raise AssertionError
 
         parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
-        return Replicating(*parts, keep, lambda _: 0)
+        return Replicating(*parts, keep, lambda _: 0, LagTarget().seconds)
 
     async def change(self, operation: Operation) -> bool:
         """Change something as a mount does; says whether that was acknowledged."""

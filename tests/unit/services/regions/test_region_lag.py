@@ -1,4 +1,4 @@
-"""What is said of a region whose changes come, and are refused."""
+"""What is said of a region whose changes come late, or are refused."""
 
 import pytest
 import trio
@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode
+from dwd.model.units import NS_PER_S
 from dwd.namespace import merging, region_rows
 from dwd.namespace.realms import shown
 from dwd.services.regions.region_lag import RegionLag
@@ -37,4 +38,27 @@ async def test_a_clock_that_is_far_ahead_is_alarmed(
         await trio.sleep(3)
         assert two.find(b"early") is not None
         assert {row.state for row in lag.rows()} == {"active"}
+        nursery.cancel_scope.cancel()
+
+
+async def test_the_share_of_changes_that_came_in_time(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    """Three come at once, and one waits for longer than the target; each counts once."""
+    one = found()
+    two = enter("two", [one])
+    async with running(one, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
+        home, replicating = world.regions[one.region], world.regions[two.region].replicating()
+        lag = RegionLag(regions_of(two), replicating, TrioClock(), lambda: True, tuple, {}, LagTarget())
+        nursery.start_soon(replicating.run)
+        await trio.sleep(1)
+        assert lag.report("one").regions[0].in_time_share is None
+        for name in (b"a", b"b", b"c"):
+            assert await home.make(name)
+        await trio.sleep(1)
+        assert await home.make(b"late")
+        monkeypatch.setattr("tests.unit.namespace.volume.STEP_NS", 120 * NS_PER_S)  # from one command to the next
+        await trio.sleep(1)
+        (row,) = lag.report("one").regions
+        assert (row.arrived, row.arrived_in_time, row.in_time_share) == (4, 3, 0.75)
         nursery.cancel_scope.cancel()
