@@ -5,7 +5,7 @@ from typing import Final
 
 import attrs
 
-from dwd.model.ids import InodeNumber, inode_bucket
+from dwd.model.ids import InodeNumber, LogIndex, inode_bucket
 from dwd.model.region import RegionId, Seen, Stamp
 from dwd.model.segment import Extent
 from dwd.namespace import files, merge_rows, realms
@@ -81,6 +81,11 @@ def _stands_beside(state: State, number: InodeNumber) -> InodeNumber:
 def kept_number(stamp: Stamp, place: int) -> InodeNumber:
     """The number of the file that keeps what a change wrote to its file number `place`: one at most is ever needed."""
     return InodeNumber(_KEPT_BIT | stamp.region << _REGION_SHIFT | stamp.index << _INDEX_SHIFT | place)
+
+
+def kept_index(number: InodeNumber) -> LogIndex:
+    """The index of the change whose bytes a file was made to keep."""
+    return LogIndex(number % (1 << _REGION_SHIFT) >> _INDEX_SHIFT)
 
 
 def maker(number: InodeNumber) -> RegionId:

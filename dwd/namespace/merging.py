@@ -183,13 +183,14 @@ def _entangled(state: State, first: Stamp, numbers: Iterable[InodeNumber]) -> se
             stamp = keys.stamp_of(key)
             if stamp not in found:
                 found.add(stamp)
-                more = set(_change_at(state, stamp).touched) - known
+                more = set(change_at(state, stamp).touched) - known
                 known |= more
                 pending += more
     return found
 
 
-def _change_at(state: State, stamp: Stamp) -> ChangeRecord:
+def change_at(state: State, stamp: Stamp) -> ChangeRecord:
+    """A change that is not settled."""
     raw = state.store.get(keys.change(stamp))
     invariant(raw is not None, "N11", stamp)
     return merge_rows.CHANGE.decode(raw or b"")
@@ -221,7 +222,7 @@ def _keep(state: State, one: Change, turn: Turn, undo: Undo) -> tuple[InodeNumbe
 
 def _take_back(state: State, stamp: Stamp, freed: Counter[SegmentId], ours: dict[InodeNumber, Inode]) -> Change:
     """Undo a change behind which nothing is that has to do with it. `ours` has the inodes as they were at first."""
-    record = _change_at(state, stamp)
+    record = change_at(state, stamp)
     operation = record.operation
     pieces = pieces_of(state, operation) if isinstance(operation, StoreData) else None
     state.undo = Undo(freed)

@@ -31,6 +31,15 @@ class ConflictRow(msgspec.Struct, frozen=True, kw_only=True):
     winner: ConflictVersion | None  # what has the name; none: nothing else is left
 
 
+class ConflictClock(msgspec.Struct, frozen=True, kw_only=True):
+    """The stamp of one of the two changes, and its version vector. None: that was forgotten when all had seen it."""
+
+    time_ns: int | None  # since 1970, by the hybrid logical clock of its region
+    region: str
+    index: int | None  # in the log of that region
+    seen: tuple[str, ...] | None  # "REGION:INDEX": how far its region had the changes of each
+
+
 class ConflictListReport(Report, frozen=True, kw_only=True):
     """Conflicts that nobody has resolved yet."""
 
@@ -43,6 +52,8 @@ class ConflictReport(Report, frozen=True, kw_only=True):
     """One conflict."""
 
     conflict: ConflictRow
+    earlier: ConflictClock | None = None  # none: nothing is known of it any more
+    later: ConflictClock | None = None
 
 
 class ConflictDiffReport(Report, frozen=True, kw_only=True):

@@ -21,6 +21,7 @@ from dwd.model.shown import shown_name, shown_text
 from dwd.model.units import KIB, MIB, NS_PER_S
 from dwd.namespace import merge_rows, region_rows
 from dwd.namespace.commands import Operation, Rename, Unlink
+from dwd.namespace.conflict_clocks import Clock, clocks
 from dwd.namespace.contested import is_manual
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.merge_rows import ConflictRecord
@@ -30,6 +31,7 @@ from dwd.services.files.reading import FileReader
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.upkeep.questions import volume_path
 from dwd.wire.reports_conflicts import (
+    ConflictClock,
     ConflictDiffReport,
     ConflictKindName,
     ConflictListReport,
@@ -93,7 +95,17 @@ class ConflictOperations:
 
     def show(self, conflict: str) -> ConflictReport:
         """One of them. Raises UnknownConflict."""
-        return ConflictReport(conflict=next(iter(self._rows([self._find(conflict)]))))
+        found = self._find(conflict)
+        earlier, later = clocks(self._state, found.kept.number, found.record)
+        return ConflictReport(
+            conflict=next(iter(self._rows([found]))),
+            earlier=None if earlier is None else self._clock(earlier),
+            later=self._clock(later),
+        )
+
+    def _clock(self, clock: Clock) -> ConflictClock:
+        seen = None if clock.seen is None else tuple(f"{self._name(region)}:{index}" for region, index in clock.seen)
+        return ConflictClock(time_ns=clock.time, region=self._name(clock.region), index=clock.index, seen=seen)
 
     async def diff(self, conflict: str) -> ConflictDiffReport:
         """How its files differ. Raises UnknownConflict, SegmentLost; NothingToDo: it has one file only."""

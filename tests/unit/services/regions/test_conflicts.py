@@ -1,15 +1,17 @@
-"""How an operator ends a conflict where neither version may go before that."""
+"""What an operator is shown of a conflict, and how one is ended where neither version may go before that."""
 
 from typing import cast
 
 import pytest
+from msgspec.structs import replace
 
 from dwd.model.errors import Refusal, UnknownConflict
 from dwd.model.ids import ROOT
 from dwd.namespace.change_effects import POLICY
-from dwd.namespace.commands import Operation, SetXattr
+from dwd.namespace.commands import Operation, SetXattr, Unlink
 from dwd.namespace.contested import MANUAL
 from dwd.namespace.outcomes import Done
+from dwd.namespace.region_commands import Confirm
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.conflict_operations import ConflictOperations, Keep
@@ -71,3 +73,34 @@ async def test_somebody_chooses(keep: Keep | None, take: str, expected: dict[byt
     assert not conflicts.list("").conflicts
     with pytest.raises(UnknownConflict):
         await conflicts.resolve(row.id, keep, take)
+
+
+@pytest.mark.parametrize("kind", ["content", "name", "removal"])
+def test_the_clocks_of_both_changes(kind: str) -> None:
+    """All of them while the changes are not settled; then what the conflict itself has."""
+    eu, us = both = joined()
+    stamps = []
+    for site, now in ((eu, NOON + 1), (us, NOON + 2)):
+        if kind == "name":
+            make(site, b"new", now)
+        else:
+            site.do(Unlink(ROOT, b"f") if (kind, site) == ("removal", us) else write(FIRST, 0, b"%d" % now), now)
+        stamps.append((site.state.volume.clock, site.state.index))
+    had = us.cursor(eu)
+    us.fetch(eu, NOON + 3)
+    conflicts = ConflictOperations(cast("Metadata", SiteMetadata(us)), cast("FileReader", None))
+    (row,) = conflicts.list("").conflicts
+    shown = conflicts.show(row.id)
+    earlier, later = shown.earlier, shown.later
+    assert earlier is not None
+    assert later is not None
+    assert [(one.time_ns, one.index) for one in (earlier, later)] == stamps
+    assert (row.kind, earlier.region, later.region) == (kind, "eu", "us")
+    assert f"eu:{had}" in (later.seen or ())
+    for now in range(NOON + 4, NOON + 7):
+        exchange(both, now)
+        for site in both:
+            site.do(Confirm(), now)
+    shown = conflicts.show(row.id)
+    assert shown.later == replace(later, index=None, seen=None)
+    assert shown.earlier == (replace(earlier, time_ns=None, seen=None) if kind == "content" else None)

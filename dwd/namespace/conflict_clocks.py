@@ -1,0 +1,65 @@
+"""The logical clocks of the two changes that made a conflict, as far as the state still has them.
+
+Tables L and W have all of both until they are settled. What is left then is the conflict's own row, with time and
+region of the later one, and the number of a file that keeps lost contents, which has region and index of the earlier.
+"""
+
+import attrs
+
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.region import ConflictKind, RegionId, Seen, Stamp
+from dwd.namespace import keys, merge_rows
+from dwd.namespace.changes import kept_index, maker
+from dwd.namespace.merge_rows import ConflictRecord
+from dwd.namespace.merging import change_at
+from dwd.namespace.state import State
+
+
+@attrs.frozen
+class Clock:
+    """Of one change; None: that is not known any more."""
+
+    region: RegionId
+    time: int | None = None  # ns since 1970
+    index: LogIndex | None = None
+    seen: Seen | None = None
+
+
+def clocks(state: State, kept: InodeNumber, record: ConflictRecord) -> tuple[Clock | None, Clock]:
+    """Of the earlier change, if anything is known of it, and of the later."""
+    later = _later(state, kept, record)
+    if record.kind is ConflictKind.CONTENT:
+        return _written(state, kept, record), later
+    return _unseen(state, (kept, record.other), later), later
+
+
+def _later(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
+    """The change that wrote the conflict's row."""
+    for stamp, _ in reversed(merge_rows.touches(state, kept)):
+        is_then = (stamp.time, stamp.region) == (record.time, record.region)
+        if is_then and keys.conflict(kept) in dict(change_at(state, stamp).before):
+            return _clock(state, stamp)
+    return Clock(record.region, record.time)
+
+
+def _written(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
+    """The last write of those whose bytes were kept."""
+    region, index = maker(kept), kept_index(kept)
+    for stamp, _ in merge_rows.touches(state, record.other):
+        if (stamp.region, stamp.index) == (region, index):
+            return _clock(state, stamp)
+    return Clock(region, index=index)
+
+
+def _unseen(state: State, numbers: tuple[InodeNumber, ...], later: Clock) -> Clock | None:
+    """The last change of these inodes before another, of those that its region did not know."""
+    if later.time is None or later.index is None or later.seen is None:
+        return None
+    own, seen = Stamp(later.time, later.region, later.index), dict(later.seen)
+    stamps = (stamp for number in numbers if number for stamp, _ in merge_rows.touches(state, number))
+    unseen = [one for one in stamps if one < own and one.region != own.region and one.index > seen.get(one.region, 0)]
+    return _clock(state, max(unseen)) if unseen else None
+
+
+def _clock(state: State, stamp: Stamp) -> Clock:
+    return Clock(stamp.region, stamp.time, stamp.index, change_at(state, stamp).seen)
