@@ -11,10 +11,10 @@ from tests.lease_simulation.history import History
 from tests.lease_simulation.simulation import live
 
 
-def failure_of(seed: int, history: History) -> BaseException | None:
+def failure_of(seed: int, history: History, *, is_brief: bool = False) -> BaseException | None:
     """What went wrong first, if anything."""
     try:
-        live(seed, history)
+        live(seed, history, is_brief=is_brief)
     except Exception as failure:  # noqa: BLE001 - a bug may raise anything, and the other seeds are still to be run
         first: BaseException = failure
         while isinstance(first, BaseExceptionGroup):
@@ -39,16 +39,18 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/sim_leases", description=__doc__)
     parser.add_argument("--seeds", default="0..99", help="A..B, both included, or one")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="begin no seed after so long")
+    parser.add_argument("--brief", action="store_true", help="two mounts, a quarter of the steps, one fault at most")
     parser.add_argument("--story", action="store_true", help="print all that happened, and the traceback")
     arguments = parser.parse_args()
     first, _, last = arguments.seeds.partition("..")
     gc.freeze()
+    gc.set_threshold(100_000)  # nearly all that a history makes is garbage at its end, and little before
     reached, failed, lived, began = Counter[str](), 0, 0, time.monotonic()
     for seed in range(int(first), int(last or first) + 1):
         if time.monotonic() - began > arguments.seconds:
             break
         history = History()
-        failure = failure_of(seed, history)
+        failure = failure_of(seed, history, is_brief=arguments.brief)
         if arguments.story:
             sys.stdout.write(story(history) + "".join(traceback.format_exception(failure) if failure else ()))
         if failure is not None:

@@ -4,14 +4,15 @@ import math
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from types import SimpleNamespace
-from typing import Any, Final, Self
+from typing import Any, Final, Self, cast
 from unittest.mock import patch
 
 import trio
 from trio._core import _run
+from trio._core._io_epoll import EpollIOManager
 
 _PROCESS: Final[ContextVar["Process"]] = ContextVar("process")
 
@@ -68,34 +69,69 @@ class _Runnable(deque[trio.lowlevel.Task]):
             super().append(task)
 
 
-def let_processes_stand_still() -> None:
-    """Once in a run."""
-    runner = _run.GLOBAL_RUN_CONTEXT.runner
-    runner.runq = _Runnable(runner.runq)
+class Clock(trio.abc.Clock):
+    """Virtual time. Trio asks it how long to sleep only when no task can run: then it is that much later at once."""
+
+    def __init__(self) -> None:
+        self._now = 0.0
+
+    def start_clock(self) -> None:
+        runner = _run.GLOBAL_RUN_CONTEXT.runner
+        runner.runq = _Runnable(runner.runq)
+        runner.instruments = cast("Any", {})  # there are none, and trio's own kind of dict is slow to say so
+
+    def current_time(self) -> float:
+        return self._now
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        if deadline < math.inf:
+            self._now = max(self._now, deadline)
+        return 0.0
+
+
+class _Poller(EpollIOManager):
+    """No socket is real: the kernel is asked only when trio has written to itself, as at the end of a run."""
+
+    def get_events(self, timeout: float) -> list[tuple[int, int]]:
+        return super().get_events(timeout) if _run.GLOBAL_RUN_CONTEXT.runner.entry_queue.size() else []
 
 
 class _Alarm:
-    """The sleep of one task. Mostly it is ended at once, and that costs less without a cancel scope."""
+    """The sleep of one task. It stands among trio's deadlines itself: a cancel scope costs more than most steps."""
 
     def __init__(self) -> None:
         self._task: trio.lowlevel.Task | None = None
+        self._registered_deadline = math.inf
 
     async def sleep_until(self, when: float) -> None:
         if when <= trio.current_time():
             await trio.lowlevel.checkpoint()
             return
         self._task = trio.lowlevel.current_task()
-        with trio.move_on_at(when) if when < math.inf else nullcontext():
-            await trio.lowlevel.wait_task_rescheduled(self._abort)
+        if when < math.inf:
+            self._registered_deadline = when
+            _run.GLOBAL_RUN_CONTEXT.runner.deadlines.add(when, cast("Any", self))
+        await trio.lowlevel.wait_task_rescheduled(self._abort)
 
     def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self._task = None
+        if self._registered_deadline < math.inf:
+            _run.GLOBAL_RUN_CONTEXT.runner.deadlines.remove(self._registered_deadline, cast("Any", self))
+        self._task, self._registered_deadline = None, math.inf
         return trio.lowlevel.Abort.SUCCEEDED
 
+    def _cancel(self, _: object) -> None:
+        """So trio says that the time has come."""
+        self.ring()
+
     def ring(self) -> None:
-        task, self._task = self._task, None
+        task = self._task
         if task is not None:
+            self._abort(None)
             trio.lowlevel.reschedule(task)
+
+
+async def _sleep(seconds: float) -> None:
+    await _Alarm().sleep_until(trio.current_time() + seconds)
 
 
 class Mailbox:
@@ -219,12 +255,15 @@ def connected(delay_s: Callable[[], float]) -> tuple[End, End]:
 
 
 @contextmanager
-def simulated(seed: int, stamp: Callable[[], int]) -> Iterator[None]:
-    """Within this, sockets are Ends, files are stamped by the given clock, and the seed says which task runs first."""
+def simulated(seed: int, clock: Clock, stamp: Callable[[], int]) -> Iterator[None]:
+    """Within this, sockets are Ends, files are stamped by `stamp`, and the seed says which task runs first."""
     sockets = SimpleNamespace(socket=lambda fileno: fileno, SOL_SOCKET=0, SO_SNDBUF=0)
     replaced: dict[str, Any] = {
         "trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING": True,
         "trio._core._run._r": random.Random(seed),
+        "trio._core._run.TheIOManager": _Poller,
+        "trio.current_time": clock.current_time,
+        "trio.sleep": _sleep,
         "trio.lowlevel.wait_readable": End.wait_readable,
         "trio.lowlevel.wait_writable": End.wait_writable,
         "trio.lowlevel.notify_closing": End.notify_closing,

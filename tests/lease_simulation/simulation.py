@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
+import attrs
 import trio
-import trio.testing
 
 from dwd.model.ids import ROOT, InodeNumber, NodeId
 from dwd.namespace.commands import MakeNode
@@ -21,23 +21,34 @@ from tests.lease_simulation.daemons import Daemon, Disk, Log
 from tests.lease_simulation.history import Forbidden, History
 from tests.lease_simulation.judging import Judge
 from tests.lease_simulation.mounts import NAMES, Mount
-from tests.lease_simulation.processes import End, connected, let_processes_stand_still, simulated
+from tests.lease_simulation.processes import Clock, End, connected, simulated
 from tests.lease_simulation.programs import Program
 
-_STEPS: Final = 70  # of all programs together
-_FAULTS_MAX: Final = 4
 _SHORT_S: Final = 4.0  # the bound of some mounts' calls: so that they are given up
 _S_MAX: Final = 600.0  # of simulated time: then something hangs
 _DELAYS_S: Final = ((0.0,), (0.0, 0.0, 0.0, 0.001), (0.0, 0.0, 0.001, 0.005, 0.02), (0.0,) * 12 + (0.002, 0.05, 0.2))
 
 
-def live(seed: int, history: History) -> None:
+@attrs.frozen
+class _Length:
+    """Of a history."""
+
+    steps: int  # of all programs together
+    faults_max: int
+    mounts: tuple[int, ...]  # one of these is drawn
+
+
+_LONG: Final = _Length(70, 4, (2, 2, 3, 4))
+_BRIEF: Final = _Length(16, 1, (2,))  # a third of the time; in the same time it catches fewer bugs
+
+
+def live(seed: int, history: History, *, is_brief: bool = False) -> None:
     """Live through a seed, and write it down. Raises Forbidden, and whatever a bug raises."""
-    simulation = Simulation(seed, history)
+    simulation, clock = Simulation(seed, history, _BRIEF if is_brief else _LONG), Clock()
     logging.disable()
     try:
-        with simulated(seed, simulation.log.clock.now_ns):
-            trio.run(simulation.run, clock=trio.testing.MockClock(autojump_threshold=0))
+        with simulated(seed, clock, simulation.log.clock.now_ns):
+            trio.run(simulation.run, clock=clock)
     finally:
         logging.disable(logging.NOTSET)
     Judge(history).judge()
@@ -46,7 +57,7 @@ def live(seed: int, history: History) -> None:
 class Simulation:
     """The world of one seed."""
 
-    def __init__(self, seed: int, history: History) -> None:
+    def __init__(self, seed: int, history: History, length: _Length) -> None:
         self._draw = draw = random.Random(seed)
         self._history = history
         self._nodes = [NodeId(node + 1) for node in range(draw.choice((1, 1, 2, 3)))]
@@ -56,17 +67,17 @@ class Simulation:
         self._mounts: dict[Mount, NodeId] = {}  # that live
         self._mounted = 0
         self._homes: list[InodeNumber] = []  # directories that are never removed
-        self._steps = _STEPS
+        self._length = length
+        self._steps = length.steps
         self._takes_turns = draw.random() < 0.5  # in the same directories; else each mount has its own
         self._turn: Mount | None = None  # who writes while the others rest; None: all read
         self._restlessness = draw.choice((0.0, 0.03, 0.15))
-        self._faults = 0 if self._is_calm else _FAULTS_MAX
+        self._faults = 0 if self._is_calm else length.faults_max
         self._busy = 0  # programs and faults
         self._rested = trio.Event()
 
     async def run(self) -> None:
         """Until the last look."""
-        let_processes_stand_still()
         async with trio.open_nursery() as self._nursery:
             for node in self._nodes:
                 self._start_daemon(node, Disk())
@@ -82,7 +93,7 @@ class Simulation:
                 process.kill()
 
     async def _begin(self) -> None:
-        mounts = [await self._mount() for _ in range(self._draw.choice((2, 2, 3, 4)))]
+        mounts = [await self._mount() for _ in range(self._draw.choice(self._length.mounts))]
         for home in range(self._draw.randint(1, 2) if self._takes_turns else len(mounts) + self._draw.randint(0, 2)):
             node = MakeNode(ROOT, b"home %d" % home, InodeNumber(0), stat.S_IFDIR | 0o755, 0, 0)
             await mounts[0].change(node, ROOT)
