@@ -47,10 +47,15 @@ class Lease:
     named: tuple[InodeNumber, ...]
     since: int  # the changes that had been made here when it came: what was asked for before may be older than it
     used: float  # to write, last
-    next_number: InodeNumber  # of those that were lent with it
+    first_number: InodeNumber  # of those that were lent with it
     numbers_end: InodeNumber
-    made: list[InodeNumber] = attrs.field(factory=list)
+    next_number: InodeNumber = attrs.Factory(lambda self: self.first_number, takes_self=True)
     opened: set[InodeNumber] = attrs.field(factory=set)
+
+    @property
+    def made(self) -> range:
+        """The numbers of what was made under it."""
+        return range(self.first_number, self.next_number)
 
 
 class Leases:
@@ -92,7 +97,7 @@ class Leases:
     def is_unseen(self, number: InodeNumber) -> bool:
         """Whether an inode was made under a lease that is still held: no other mount knows of it."""
         lease = self._of.get(number)
-        return lease is not None and bool(lease.made) and lease.made[0] <= number < lease.next_number
+        return lease is not None and number in lease.made
 
     def trusts(self, number: InodeNumber) -> bool:
         """Whether nobody has changed an inode unknown to this mount."""
@@ -114,7 +119,6 @@ class Leases:
     def made(self, lease: Lease) -> None:
         """The next number of a lease has an inode."""
         self._of[lease.next_number] = lease
-        lease.made.append(lease.next_number)
         lease.next_number = InodeNumber(lease.next_number + 1)
 
     def open(self, number: InodeNumber) -> bool:
@@ -205,7 +209,8 @@ class Leases:
     def remove(self, lease: Lease) -> list[InodeNumber]:
         """One is relied on no more. Returns the inodes that are not covered now."""
         del self._held[lease.id]
-        numbers = [number for number in (*lease.named, *lease.made) if self._of.get(number) is lease]
+        covered = (*lease.named, *map(InodeNumber, lease.made))
+        numbers = [number for number in covered if self._of.get(number) is lease]
         for number in numbers:
             del self._of[number]
         return numbers
