@@ -3,7 +3,8 @@
 A background store that failed is told by fsync, once to every handle that was open then, as the kernel's errseq does
 it. If fsync has told nobody, whoever opens the file next hears it there: one program may write, and another see to it
 that it is durable. The next write or close through each handle tells it earlier, once; that counts for nothing, for who
-ends with a descriptor that was handed down does not listen.
+ends with a descriptor that was handed down does not listen. Such a file is torn until fsync has told of it, or it is
+emptied: no rename puts it in the place of another.
 """
 
 import os
@@ -75,6 +76,7 @@ class Handles:
         self._open: dict[InodeNumber, _OpenFile] = {}
         self._untold: dict[InodeNumber, int] = {}  # the errno of failures that are for who opens the file next
         self.unheard: set[InodeNumber] = set()  # those of them that failed while closed, until an fsync tells
+        self.torn: dict[InodeNumber, int] = {}  # the errno; as many as are untold
 
     def open_file(self, number: InodeNumber, flags: int, *, durable: bool, opener: int = 0, spell: int = 0) -> int:
         """Add an open file."""
@@ -156,6 +158,9 @@ class Handles:
 
     def failed(self, number: InodeNumber, errno: int) -> bool:
         """Bytes of a file could not be stored; False when nobody has it open who could hear of it now."""
+        self.torn[number] = errno
+        if len(self.torn) > _UNTOLD_MAX:
+            del self.torn[next(iter(self.torn))]
         shared = self._open.get(number)
         if shared is None:
             self.unheard.add(number)
@@ -172,6 +177,7 @@ class Handles:
             return 0
         handle.errors_seen = handle.errors_hinted = shared.told = shared.errors
         self.unheard.discard(handle.number)
+        self.torn.pop(handle.number, None)
         return shared.errno
 
     def hint_error(self, handle: FileHandle) -> int:

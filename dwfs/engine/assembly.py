@@ -98,6 +98,7 @@ def assemble(
         flusher=flusher,
         orphans=orphans,
         references=references,
+        handles=handles,
         files=files,
         directories=directories,
     )

@@ -202,6 +202,8 @@ class Files:
             await self._flusher.flush_file(number, durable=False)
         self._dirty.truncate(number, size)
         await self._flusher.wait_for_flights(number)
+        if not size:
+            self._handles.torn.pop(number, None)
 
     async def prepare_times(self, number: InodeNumber, *, atime: bool, mtime: bool) -> None:
         """Before times are set: late ones are void, and none may land after."""

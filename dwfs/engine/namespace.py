@@ -5,6 +5,8 @@ import stat
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -36,6 +38,7 @@ from dwfs.engine.files import CAPABILITIES, Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.orphans import Orphans
+from dwfs.handles import Handles
 
 _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
 _ACCESS_ACL: Final = b"system.posix_acl_access"
@@ -60,6 +63,7 @@ class Namespace:
         flusher: Flusher,
         orphans: Orphans,
         references: References,
+        handles: Handles,
         files: Files,
         directories: Directories,
     ) -> None:
@@ -74,6 +78,7 @@ class Namespace:
         self._flusher = flusher
         self._orphans = orphans
         self._references = references
+        self._torn = handles.torn
         self._files = files
         self._directories = directories
 
@@ -148,18 +153,18 @@ class Namespace:
         return self._inodes.shown(await self._inodes.current(linked, asked))
 
     async def rename(self, move: Rename | LeaveWhiteout) -> None:
-        """Move a name. Where one may be replaced, the bytes of its successor go first: a crash leaves either whole."""
+        """Move a name. The file's bytes go first, so that a crash leaves the old file there or the new one, whole.
+
+        Only a mount that is alone does not wait for them where the name is free, as a local disk does not.
+        """
         _check_name(move.name)
         _check_name(move.new_name)
         if isinstance(move, LeaveWhiteout) and not self._client.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "the daemon is older than this mount")
-        if (
-            move.replace
-            and not (isinstance(move, Rename) and move.exchange)
-            and len(self._dirty)
-            and not self._is_free(move.new_parent, move.new_name)
+        if (len(self._dirty) or self._torn) and (
+            not self._coherence.exclusive or (move.replace and not self._is_free(move.new_parent, move.new_name))
         ):
-            await self._send_bytes_of(move.parent, move.name)
+            move = await self._behind_bytes(move)
         await self._mutate(move)
         self._directories.replaced(move.new_parent)
         self._directories.replaced(move.parent)
@@ -276,13 +281,27 @@ class Namespace:
             case _:
                 pass
 
-    async def _send_bytes_of(self, parent: InodeNumber, name: bytes) -> None:
+    async def _behind_bytes(self, move: Rename | LeaveWhiteout) -> Rename | LeaveWhiteout:
+        """What may be asked for when the bytes are sent: a file that has lost some takes the place of no other."""
+        loss = await self._send_bytes_of(move.parent, move.name)
+        if isinstance(move, Rename) and move.exchange:
+            loss = loss or await self._send_bytes_of(move.new_parent, move.new_name)
+        if not (loss and move.replace):
+            return move
+        if await self._find(move.new_parent, move.new_name) is not None:
+            raise NamespaceRefusal(loss, f"bytes of {move.name!r} were lost: write it anew, or sync it to move it so")
+        return replace(move, replace=False)  # another mount may take the name meanwhile
+
+    async def _send_bytes_of(self, parent: InodeNumber, name: bytes) -> int:
+        """Returns the errno for which some of them are lost, now or before; 0: none are."""
         number = self._names.get(parent, name)
         if not number:
             inode = await self._find(parent, name)
             number = None if inode is None else inode.number
-        if number is not None and self._dirty.get(number) is not None:
-            await self._flusher.flush_file(number, durable=False)
+        if number is None:
+            return 0
+        await self._flusher.flush_file(number, durable=False)
+        return self._torn.get(number, 0)
 
     def _removed(self, parent: InodeNumber, name: bytes) -> None:
         self._directories.removed(parent, name)

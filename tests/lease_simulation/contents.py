@@ -5,6 +5,7 @@ began before the answer came, and nothing had wholly followed that when it was a
 Facts: what is in a `slot` of a file, and whether the file `reaches` into it. Of a file without a name nothing is said.
 """
 
+import errno
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from typing import Final
@@ -13,8 +14,9 @@ import attrs
 
 from dwd.model.ids import SessionId
 from dwd.namespace.commands import Rename, SetAttributes, StoreData, Unlink
-from dwd.namespace.outcomes import Done
-from tests.lease_simulation.history import NEVER, SLOT_BYTES, SLOTS, Deed, Fact, Forbidden, History, Value
+from dwd.namespace.leases import LEASED
+from dwd.namespace.outcomes import Done, Refused
+from tests.lease_simulation.history import NEVER, SLOT_BYTES, SLOTS, Deed, Fact, Forbidden, History, Move, Value
 
 
 @attrs.frozen
@@ -42,7 +44,7 @@ class Contents:
         self._lost = lost
         self._ends = ends
         self._orphaned = orphaned
-        self._stored = _stored(history)
+        self._stored, self._refused = _logged(history, Done), _logged(history, Refused)
         self._puts: dict[Fact, list[_Put]] = defaultdict(lambda: [_EMPTY])
         for deed in history.deeds:
             if deed.slot is not None:
@@ -61,6 +63,27 @@ class Contents:
                 last = max((put for put in puts if put.counts < deed.began), key=lambda put: put.began)
                 if not any(put.value == value and put.began < deed.ended and put.ended >= last.began for put in puts):
                     raise Forbidden(f"stale or wrong bytes: {deed} saw {fact} as {value!r}, after {last.by}")
+
+    def check_move(self, move: Move) -> None:
+        """What its mount had written to the file and closed is in the log before it. Raises Forbidden.
+
+        Not so for a free name, if the mount is alone or the bytes are lost; nor if an fsync has told of their loss.
+        """
+        rename = move.deed
+        if move.number != rename.numbers[2] or (rename.is_alone and not move.replaces):
+            return  # it is another file than the kernel had found, or no old one is at stake
+        own = [one for one in self._history.deeds if one.session == rename.session and one.numbers[0] == move.number]
+        own = [one for one in own if one.began < move.moment]
+        for write in (one for one in own if one.slot is not None and one.has_succeeded and one.ended < rename.began):
+            stored = self._stored.get(write.began, NEVER)
+            if stored < move.moment:
+                self._history.reached["renames behind bytes held back"] += rename.began < stored
+                continue
+            is_void = self._seemed_removed(write) or any(_voids(one, write) for one in own)
+            is_refused = self._refused.get(write.began, NEVER) < move.moment
+            is_told = any(one.is_sync and one.errno == errno.EIO and one.ended > write.began for one in own)
+            if not (is_void or (is_refused and (is_told or not move.replaces))):
+                raise Forbidden(f"renamed without its bytes: {rename} is in the log, and {write} is not before it")
 
     def _note_write(self, deed: Deed, slot: int) -> None:
         reached, number = self._history.reached, deed.numbers[0]
@@ -87,11 +110,19 @@ class Contents:
                 self._puts["slot", deed.numbers[0], slot].append(_Put(0, deed.began, ended, ended, deed))
 
 
-def _stored(history: History) -> dict[int, int]:
-    """When the log took the bytes of each write."""
+def _voids(later: Deed, write: Deed) -> bool:
+    """Whether it may have covered or cut off the bytes of a write before they were sent."""
+    size = later.operation.size if isinstance(later.operation, SetAttributes) else None
+    is_cut = size is not None and write.slot is not None and size <= write.slot * SLOT_BYTES
+    return later is not write and later.ended > write.began and (is_cut or later.slot == write.slot)
+
+
+def _logged(history: History, outcome: type[Done | Refused]) -> dict[int, int]:
+    """When the log took the bytes of each write, or refused them."""
     stored: dict[int, int] = {}
     for entry in history.log:
-        if isinstance(store := entry.command.operation, StoreData) and isinstance(entry.outcome, Done):
+        store = entry.command.operation
+        if isinstance(store, StoreData) and isinstance(entry.outcome, outcome) and entry.outcome != LEASED:
             data = b"".join(raw for file in store.files for _, raw in file.inline)
             for at in range(0, len(data), SLOT_BYTES):
                 stored.setdefault(int.from_bytes(data[at : at + SLOT_BYTES]), entry.moment)

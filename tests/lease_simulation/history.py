@@ -37,7 +37,9 @@ class Deed:
     is_foreseen: bool = False
     slot: int | None = None  # that was written
     is_held_back: bool = False  # when it was closed
+    is_sync: bool = False  # it calls fsync
     is_synced: bool = False
+    is_alone: bool = False  # its mount had the volume to itself when it began
 
     @property
     def has_succeeded(self) -> bool:
@@ -51,6 +53,16 @@ class Entry:
     command: Command
     moment: int
     outcome: Outcome | None = None  # until a node has applied it
+
+
+@attrs.frozen
+class Move:
+    """A rename that the log has performed."""
+
+    deed: Deed
+    moment: int
+    number: int  # of what was moved
+    replaces: bool
 
 
 @attrs.define

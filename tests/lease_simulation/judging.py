@@ -11,12 +11,12 @@ import errno
 from collections import defaultdict
 
 from dwd.model.ids import SessionId
-from dwd.namespace.commands import StoreData
+from dwd.namespace.commands import Rename, StoreData
 from dwd.namespace.lease_commands import RevokeLeases, TakeLease
 from dwd.namespace.leases import FENCED, LEASED
 from dwd.namespace.outcomes import Done, Refused
 from tests.lease_simulation.contents import Contents
-from tests.lease_simulation.history import NEVER, Deed, Entry, Fact, Forbidden, History, Value
+from tests.lease_simulation.history import NEVER, Deed, Entry, Fact, Forbidden, History, Move, Value
 from tests.lease_simulation.model import Model
 
 
@@ -30,6 +30,7 @@ class Judge:
         self._versions: dict[Fact, list[tuple[Value, Deed]]] = defaultdict(list)
         self._lost: dict[Deed, int] = {}  # and until when its mount could not know
         self._orphaned: dict[int, int] = {}  # when the change began that took the last name
+        self._moves: list[Move] = []
 
     def judge(self) -> None:
         """Raises Forbidden."""
@@ -42,7 +43,10 @@ class Judge:
         deeds = [deed for deed in self._history.deeds if deed.has_succeeded and not self._is_misled(deed)]
         self._check_answers(deeds)
         killed = {session: [*self._fenced[session], moment] for session, moment in self._history.killed.items()}
-        Contents(self._history, self._lost, self._fenced | killed, self._orphaned).check(deeds)
+        contents = Contents(self._history, self._lost, self._fenced | killed, self._orphaned)
+        contents.check(deeds)
+        for move in self._moves:
+            contents.check_move(move)
 
     def _read_log(self) -> None:
         reached, writers = self._history.reached, dict[int, SessionId]()
@@ -119,10 +123,17 @@ class Judge:
                 if deed.ended < later.began and model.changed:
                     raise Forbidden(f"applied late: {deed} had returned before {later} began")
                 latest[inode] = max(later, deed, key=lambda one: one.began)
-            for fact, value in model.changed.items():
-                self._versions[fact].append((value, deed))
-                if fact[0] == "links" and not value:
-                    self._orphaned[fact[1]] = deed.began
+            self._note_changes(deed, entry, model.changed)
+
+    def _note_changes(self, deed: Deed, entry: Entry, changed: dict[Fact, Value]) -> None:
+        if isinstance(move := deed.operation, Rename) and changed:
+            name = ("entry", move.new_parent, move.new_name)
+            replaces = any(value for value, _ in self._versions[name][-1:])
+            self._moves.append(Move(deed, entry.moment, int(changed[name]), replaces))
+        for fact, value in changed.items():
+            self._versions[fact].append((value, deed))
+            if fact[0] == "links" and not value:
+                self._orphaned[fact[1]] = deed.began
 
     def _check_syncs(self) -> None:
         """Nothing that a mount has answered is only in its memory when an fsync has returned."""

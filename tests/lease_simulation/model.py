@@ -72,6 +72,7 @@ class Model:
     def _rename(self, move: commands.Rename) -> None:
         self._entry(move.parent, move.name)
         victim, moved = self._entry(move.new_parent, move.new_name), self._named(move.parent, move.name)
+        _refuse_if(bool(victim) and not move.replace, errno.EEXIST)
         above: int | None = move.new_parent
         while above is not None:
             _refuse_if(above == moved, errno.EINVAL)

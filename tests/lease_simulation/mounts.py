@@ -92,6 +92,11 @@ class Mount(Process):
                     await self.engine.start(self.nursery)
                     self.is_up.set()
 
+    @property
+    def holds_back(self) -> bool:
+        """Whether it has bytes that were written under a lease, and are not stored."""
+        return any(file.lease and file.bytes for file in self.engine.dirty)
+
     def _try_connect(self) -> End | None:
         end = None if self.is_dead else self._connect()
         self.ends += [] if end is None else [end]
@@ -125,6 +130,7 @@ class Mount(Process):
     def _doing(self, what: str, *numbers: InodeNumber) -> Iterator[Deed]:
         history, task, asked = self._history, trio.lowlevel.current_task(), self.client._calls.next_correlation
         deed = self.client.deeds[task] = Deed(self.session, what, numbers, history.moment())
+        deed.is_alone = self.engine.coherence.exclusive
         history.deeds.append(deed)
         try:
             yield deed
@@ -208,7 +214,7 @@ class Mount(Process):
         """Open, write, wait for so long, and close."""
         files = self.engine.files
         with self._doing("write", number) as deed:
-            deed.slot = slot
+            deed.slot, deed.is_sync = slot, sync
             async with self._opened(number, os.O_WRONLY) as fh:
                 async with self.locked(number):
                     await files.write(fh, slot * SLOT_BYTES, deed.began.to_bytes(SLOT_BYTES))
@@ -226,6 +232,7 @@ class Mount(Process):
         directories = self.engine.directories
         async with self.locked(number):
             with self._doing("fsync", number) as deed:
+                deed.is_sync = True
                 if is_directory:
                     fh = directories.open(number)
                     try:

@@ -16,11 +16,13 @@ _RECALLING: Final = "dwd/services/files/recalling.py"
 _HELD: Final = "dwfs/cache/leases.py"
 _LEASING: Final = "dwfs/engine/leasing.py"
 _FILES: Final = "dwfs/engine/files.py"
+_NAMESPACE: Final = "dwfs/engine/namespace.py"
 _SEEN: Final = "what one did, every other sees"
 _FENCE: Final = "a fenced mount is refused, and told"
 _TERM: Final = "nothing is served beyond the term"
 _FOUND: Final = "found by this simulation"
 _ORDER: Final = "what was foreseen keeps its order"
+_WHOLE: Final = "what is written, closed and renamed is there whole, or not at all"
 
 ALL: Final = (
     one(
@@ -85,6 +87,14 @@ ALL: Final = (
     one(
         "a return is given up while the daemon is away, and the fence stays", _FOUND, _LEASING,
         "return isinstance(error, Unreachable)", "return False",
+    ),
+    one(
+        "a rename to a free name overtakes the bytes", _WHOLE, _NAMESPACE,
+        "not self._coherence.exclusive or (move.replace", "(move.replace",
+    ),
+    one(
+        "a file whose bytes were refused replaces another", _WHOLE, _NAMESPACE,
+        "return self._torn.get(number, 0)", "return 0",
     ),
     one(
         "fsync relies on the lease", "what fsync returned for is never lost", _FILES,

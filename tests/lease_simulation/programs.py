@@ -9,7 +9,7 @@ import trio
 
 from dwd.model.ids import InodeNumber
 from dwd.namespace import commands
-from tests.lease_simulation.history import SLOT_BYTES, SLOTS
+from tests.lease_simulation.history import SLOT_BYTES, SLOTS, Deed
 from tests.lease_simulation.mounts import NAMES, XATTR, Mount
 
 _PAUSES_S: Final = (0.0, 0.0, 0.0, 0.0, 0.001, 0.001, 0.03, 0.03, 0.03, 0.3)
@@ -27,11 +27,16 @@ class Program:
         self._restlessness = restlessness
         self._files: list[InodeNumber] = []  # that it met last
         self._writes = draw.random() < 0.8
+        self._saving: commands.Rename | None = None  # its next step: faults come between two
 
     async def step(self, *, only_reads: bool) -> None:
         """Wait a little, and do one thing."""
         draw = self._draw
         await trio.sleep(draw.choice(_PAUSES_S) + (0.13 if only_reads else 0.0))
+        if self._saving is not None:
+            move, self._saving = self._saving, None
+            await self._move(move)
+            return
         if draw.random() < (0.1 if self.directory in self._homes else 0.25):
             self.directory, self._writes = draw.choice(self._homes), draw.random() < 0.8
         elif draw.random() < self._restlessness:
@@ -43,6 +48,7 @@ class Program:
                 self._make,
                 self._remove,
                 self._rename,
+                self._replace,
                 self._link,
                 self._set,
                 self._write,
@@ -60,9 +66,13 @@ class Program:
                 await self._make_node(name, stat.S_IFREG | 0o644)
                 await trio.sleep(0.03)
 
-    async def visit(self) -> None:
-        """Look at all that is at home, and change some of it."""
+    async def visit(self, writes: Sequence[Deed]) -> None:
+        """Look at all that is at home, and change some of it: first where another mount has made these writes."""
         await self._list()
+        for write in writes:
+            await self._list()  # the last may have been given up
+            if write.numbers[0] in self._mount.files and write.slot is not None and self._draw.random() < 0.7:
+                await self._mount.write(InodeNumber(write.numbers[0]), write.slot, 0.0, sync=False)
         await self._read()
         await self._make()
         for _ in range(2):
@@ -159,9 +169,28 @@ class Program:
         if self._draw.random() < 0.9:  # else it is still used, as if it were open
             self._files = [number for number in self._files if number != found.number]
 
+    async def _replace(self) -> None:
+        """As an editor saves a file."""
+        mount, draw = self._mount, self._draw
+        name, new_name = draw.choice(NAMES[2:]), draw.choice(NAMES[:2])  # those are there from the beginning
+        found = await mount.lookup(self.directory, name)
+        if found is None and await self._make_node(name, stat.S_IFREG | 0o644):
+            number = self._files[-1]
+        elif found is not None and found.is_regular:
+            number = found.number
+        else:
+            return
+        await mount.write(number, draw.randrange(SLOTS), 0.0, sync=False)
+        if draw.random() < 0.5:
+            async with mount.locked(number):
+                await mount.change(commands.SetAttributes(number, mode=draw.randrange(0o1000)), number)
+        self._saving = commands.Rename(self.directory, name, self.directory, new_name)
+
     async def _rename(self) -> None:
+        await self._move(commands.Rename(self.directory, self._name(), self._somewhere(), self._name()))
+
+    async def _move(self, move: commands.Rename) -> None:
         mount = self._mount
-        move = commands.Rename(self.directory, self._name(), self._somewhere(), self._name())
         changes = mount.changes[move.parent], mount.changes[move.new_parent]
         moved = await mount.lookup(move.parent, move.name)
         if moved is None:

@@ -26,6 +26,7 @@ from tests.lease_simulation.programs import Program
 
 _SHORT_S: Final = 4.0  # the bound of some mounts' calls: so that they are given up
 _S_MAX: Final = 600.0  # of simulated time: then something hangs
+_FAULTS_S: Final = (0.05, 0.5, 2.2, 3.0, 11.0, 12.0, 13.0)
 _DELAYS_S: Final = ((0.0,), (0.0, 0.0, 0.0, 0.001), (0.0, 0.0, 0.001, 0.005, 0.02), (0.0,) * 12 + (0.002, 0.05, 0.2))
 
 
@@ -152,7 +153,7 @@ class Simulation:
             if self._takes_turns and self._draw.random() < (0.1 if self._turn else 0.07):
                 self._turn = None if self._turn and self._draw.random() < 0.6 else self._draw.choice([*self._mounts])
             await program.step(only_reads=self._takes_turns and self._turn is not mount)
-            has_unsent = len(mount.engine.namespace._ahead) > 0
+            has_unsent = len(mount.engine.namespace._ahead) > 0 or mount.holds_back
             if self._faults and self._draw.random() < (
                 0.25 if has_unsent else 0.04 if mount.engine.coherence.leases else 0.01
             ):
@@ -168,8 +169,9 @@ class Simulation:
             self._start(guest.nursery, partial(self._visit, guest, host, directory))
 
     async def _visit(self, guest: Mount, host: Mount, directory: InodeNumber) -> None:
+        held_back = [deed for deed in self._history.deeds if deed.session == host.session and deed.is_held_back]
         await trio.sleep(self._draw.choice((0.0, 0.01, 0.3)))
-        await Program(guest, self._draw, (directory,), 0.0).visit()
+        await Program(guest, self._draw, (directory,), 0.0).visit(held_back[-2:])
         looks = (partial(host.stat, directory), *(partial(host.lookup, directory, name) for name in NAMES))
         for look in () if host.is_dead else looks:  # each by itself: one that waits for the daemon holds up no other
             self._start(host.nursery, look)
@@ -181,7 +183,8 @@ class Simulation:
         if mount.is_dead or self._is_one_exclusive():
             return
         draw, daemon = self._draw, self.log.daemons[self._mounts[mount]]
-        seconds = draw.choice((0.05, 0.5, 2.2, 3.0, 11.0, 12.0, 13.0)) * draw.uniform(0.95, 1.2)
+        is_for_fence = mount.holds_back and draw.random() < 0.5  # long enough, and it spares who wants those files
+        seconds = (13.0 if is_for_fence else draw.choice(_FAULTS_S)) * draw.uniform(0.95, 1.2)
         faults: dict[str, Callable[[], Awaitable[None]]] = {
             "mounts that stood still": partial(mount.stand_still, seconds),
             "nodes that stood still": partial(self._stop_daemon, daemon, seconds),
@@ -190,7 +193,7 @@ class Simulation:
             "daemons restarted": partial(self._restart, daemon, min(seconds, 3.0)),
             "kills": partial(self._kill, mount),
         }
-        (name,) = draw.choices(list(faults), (3, 2, 5, 2, 1, 1))
+        (name,) = draw.choices(list(faults), (1, 0, 1, 0, 0, 0) if is_for_fence else (3, 2, 5, 2, 1, 1))
         self._history.reached[name] += 1
         await faults[name]()
 

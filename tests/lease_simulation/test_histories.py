@@ -21,7 +21,7 @@ _FOUND = {
 _WANTED = {
     *("read leases", "write leases", "answers from cache", "changes foreseen", "closes held back", "fsyncs"),
     *("RecallLeases", "ReturnLeases", "RevokeLeases", "commands that met a lease", "commands logged twice"),
-    *("fenced commands", "writes lost", "writes that landed late", "kills"),
+    *("fenced commands", "writes lost", "writes that landed late", "kills", "renames behind bytes held back"),
     *("losses reported", "changes lost by a kill", "calls given up"),
     *("mounts that stood still", "nodes that stood still", "connections that stood still", "connections lost"),
     *("daemons restarted", "elections", "forwards lost or doubled"),

@@ -1,6 +1,7 @@
 """Names and attributes: what is asked, what is remembered, and what a change makes void."""
 
 import errno
+import os
 import stat
 
 import pytest
@@ -86,6 +87,71 @@ async def test_a_rename_to_a_free_name_sends_nothing(world: World, autojump_cloc
     await world.files.write(fh, 0, b"content")
     await world.namespace.rename(Rename(ROOT, b"file", ROOT, b"other", replace=False))
     assert world.client.stores == []
+
+
+@pytest.mark.parametrize("replace", [False, True])
+async def test_beside_others_every_rename_comes_behind_the_bytes(
+    world: World, autojump_clock: MockClock, replace: bool
+) -> None:
+    """Who sees the name may use the file at once, also when this mount is killed."""
+    made, fh = await world.open()
+    await world.files.write(fh, 0, b"content")
+    world.coherence.recall()
+    await world.namespace.rename(Rename(ROOT, b"file", ROOT, b"other", replace=replace))
+    assert world.stored(made.number) == b"content"
+
+
+async def test_an_exchange_comes_behind_the_bytes_of_both(world: World, autojump_clock: MockClock) -> None:
+    """Each takes the place of the other."""
+    files = [await world.open(name) for name in (b"old", b"new")]
+    for _, fh in files:
+        await world.files.write(fh, 0, b"content")
+    await world.namespace.rename(Rename(ROOT, b"new", ROOT, b"old", exchange=True))
+    assert [world.stored(made.number) for made, _ in files] == [b"content"] * 2
+
+
+async def _closed_and_refused(world: World) -> InodeNumber:
+    """The file `new`, whose bytes the daemon is going to refuse; `old` is there, too."""
+    await world.make(b"old")
+    made, fh = await world.open(b"new")
+    await world.files.write(fh, 0, b"content")
+    await world.files.flush(fh)
+    world.files.release(fh)
+    world.client.failures.append(NamespaceRefusal(errno.EIO))
+    return made.number
+
+
+@pytest.mark.parametrize("is_sent", [False, True], ids=["by the rename", "before it"])
+async def test_a_file_whose_bytes_were_refused_replaces_nothing(
+    world: World, autojump_clock: MockClock, is_sent: bool
+) -> None:
+    """However often it is tried. It may be put aside under a free name, and is no better for that."""
+    await _closed_and_refused(world)
+    old = world.client.volume.find(b"old")
+    if is_sent:
+        await world.flusher.drain()
+    for name, free in ((b"new", b"aside"), (b"aside", b"new")):
+        for exchange in (False, True):
+            with pytest.raises(NamespaceRefusal) as raised:
+                await world.namespace.rename(Rename(ROOT, name, ROOT, b"old", exchange=exchange))
+            assert raised.value.number == errno.EIO
+        await world.namespace.rename(Rename(ROOT, name, ROOT, free))
+    assert world.client.volume.find(b"old") == old
+
+
+@pytest.mark.parametrize("is_emptied", [False, True], ids=["fsync has told", "it is written anew"])
+async def test_a_file_whose_bytes_were_refused_may_replace_again(
+    world: World, autojump_clock: MockClock, is_emptied: bool
+) -> None:
+    """Then nothing is missing that its program does not know of."""
+    number = await _closed_and_refused(world)
+    await world.flusher.drain()
+    fh = await world.files.open(number, os.O_WRONLY | (os.O_TRUNC if is_emptied else 0), privileged=False)
+    if not is_emptied:
+        with pytest.raises(NamespaceRefusal):
+            await world.files.fsync(fh)
+    await world.namespace.rename(Rename(ROOT, b"new", ROOT, b"old"))
+    assert world.client.volume.find(b"new") is None
 
 
 async def test_a_whiteout_is_the_daemons_to_leave(world: World, autojump_clock: MockClock) -> None:
