@@ -184,10 +184,7 @@ class Files:
         `is_member`: whether he belongs to a group. A stranger to the file's takes setgid, as on a local disk; where the
         group may not execute neither the kernel nor the daemon does it.
         """
-        inode = await self._inodes.get(number)
-        if inode.is_directory or not inode.mode & stat.S_ISGID or is_member(inode.gid):
-            return mode
-        return stat.S_IMODE(without_privileges(inode.mode) if mode is None else mode) & ~stat.S_ISGID
+        return _mode_to_set(await self._inodes.get(number), mode, is_member)
 
     async def prepare_truncate(self, number: InodeNumber, size: int) -> None:
         """Before a size is set: what is dirty beyond is void, and nothing may land behind our back.
@@ -195,9 +192,11 @@ class Files:
         Beside others it is sent first, unless no byte is stored or stays: it may have been closed, and until the daemon
         has cut the file a reader would see what was there before it.
         """
-        inode = await self._inodes.get_stored(number)
+        await self._prepare_truncate(await self._inodes.get_stored(number), size)
+
+    async def _prepare_truncate(self, inode: Inode, size: int) -> None:
         await self._feeder.stop(inode)
-        file = self._dirty.get(number)
+        number, file = inode.number, self._dirty.get(inode.number)
         if not self._coherence.exclusive and file is not None and file.bytes and (size or inode.size or file.flights):
             await self._flusher.flush_file(number, durable=False)
         self._dirty.truncate(number, size)
@@ -219,11 +218,13 @@ class Files:
     async def _truncate_at_open(
         self, number: InodeNumber, *, privileged: bool, is_member: Callable[[int], bool]
     ) -> None:
-        await self.prepare_truncate(number, 0)
-        inode = await self._inodes.get(number)
+        inode = await self._inodes.get_stored(number)
+        await self._prepare_truncate(inode, 0)
+        if not inode.size:  # bytes may have landed meanwhile
+            inode = await self._inodes.get(number)
         if inode.size or inode.mode & _PRIVILEGES:
             await self.prepare_times(number, atime=False, mtime=True)
-            mode = await self.mode_to_set(number, None, is_member)
+            mode = _mode_to_set(inode, None, is_member)
             with self._flusher.emptying(number):
                 await self._inodes.change(SetAttributes(number, mode=mode, size=0, privileged=privileged))
             return
@@ -302,3 +303,9 @@ class Files:
     def _raise(handle: FileHandle, number: int) -> None:
         if number:
             raise NamespaceRefusal(number, f"bytes of inode {handle.number} could not be stored")
+
+
+def _mode_to_set(inode: Inode, mode: int | None, is_member: Callable[[int], bool]) -> int | None:
+    if inode.is_directory or not inode.mode & stat.S_ISGID or is_member(inode.gid):
+        return mode
+    return stat.S_IMODE(without_privileges(inode.mode) if mode is None else mode) & ~stat.S_ISGID

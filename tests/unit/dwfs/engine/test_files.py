@@ -17,7 +17,7 @@ from dwd.model.units import NS_PER_S
 from dwd.namespace.commands import SetAttributes, SetXattr
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import list_xattrs
-from dwd.wire.messages import Barrier, GetXattr, Read
+from dwd.wire.messages import Barrier, GetInode, GetXattr, Read
 from dwfs.client import NamespaceOperation
 from dwfs.config import MountOptions
 from tests.unit.dwfs.engine.conftest import World
@@ -153,6 +153,17 @@ async def test_open_with_truncation(world: World, autojump_clock: MockClock) -> 
     await world.files.open(made.number, os.O_TRUNC, privileged=False)
     assert await world.read(first) == b""
     assert world.stored(made.number) == b""
+
+
+async def test_emptying_at_open_asks_once_for_the_inode(world: World, autojump_clock: MockClock) -> None:
+    """Beside others each question is a round trip."""
+    made, fh = await world.open()
+    await world.files.write(fh, 0, b"content")
+    await world.files.fsync(fh)
+    world.welcome(exclusive=False)
+    asked = world.client.asked_for(GetInode)
+    await world.files.open(made.number, os.O_TRUNC, privileged=False)
+    assert (world.client.asked_for(GetInode) - asked, world.stored(made.number)) == (1, b"")
 
 
 async def test_a_write_beyond_the_largest_file_is_refused(world: World, autojump_clock: MockClock) -> None:
