@@ -234,6 +234,9 @@ class Ahead:
         self._wary_until = now + _WARY_S
         if _was_never_there(foreseen.operation, failure):
             return
+        for inode in foreseen.done.inodes:
+            if inode.is_regular and inode.number in foreseen.done.orphans:
+                self._handles.failed(inode.number, number)  # it is still there, and its unsent bytes were dropped
         first = foreseen.done.inodes[0].number
         if self._handles.is_open(first):
             self._handles.failed(first, number)
