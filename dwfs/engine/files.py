@@ -107,14 +107,16 @@ class Files:
         """Bytes of a file; fewer than asked for only at its end."""
         handle = self._handles.file(fh)
         while True:
+            file = self._dirty.get(handle.number)
+            if file is not None and file.lease and not self._coherence.trusts(handle.number):
+                await self._flusher.wait_for_flights(handle.number)  # they may be stored, and covered by another's
             landings = self._dirty.landings
-            had_some = self._dirty.get(handle.number) is not None
             inode = await self._inodes.get(handle.number)
             if handle.atime_due and self._late_atime:
                 handle.atime_due = self._strict_atime
                 self._note_atime(inode)
             data = await self._read(fh, inode, offset, size)
-            if not had_some or landings == self._dirty.landings:
+            if file is None or landings == self._dirty.landings:
                 return data  # else bytes went from here to the daemon meanwhile: look again
 
     async def write(self, fh: int, offset: int, data: bytes) -> int:

@@ -17,6 +17,7 @@ _SEEDS_MAX = range(400)  # other code lives through other histories, which may t
 _FOUND = {
     11261: "a leader that had not applied a lease yet gave another number to what was made under it",
     12104: "the answer to a store brought back the link of a file that was removed meanwhile",
+    201070: "bytes whose answer was late were read over those that another mount wrote behind the fence",
     202917: "a file whose removal was fenced came back without its bytes, and nobody was told",
 }
 _WANTED = {
