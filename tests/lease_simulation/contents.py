@@ -79,10 +79,10 @@ class Contents:
             if stored < move.moment:
                 self._history.reached["renames behind bytes held back"] += rename.began < stored
                 continue
-            is_void = self._seemed_removed(write) or any(_voids(one, write) for one in own)
-            is_refused = self._refused.get(write.began, NEVER) < move.moment
+            is_void = self._seemed_removed(write, write.ended) or any(_voids(one, write) for one in own)
+            is_lost = self._refused.get(write.began, NEVER) < move.moment or self._seemed_removed(write, rename.began)
             is_told = any(one.is_sync and one.errno == errno.EIO and one.ended > write.began for one in own)
-            if not (is_void or (is_refused and (is_told or not move.replaces))):
+            if not (is_void or (is_lost and (is_told or not move.replaces))):
                 raise Forbidden(f"renamed without its bytes: {rename} is in the log, and {write} is not before it")
 
     def _note_write(self, deed: Deed, slot: int) -> None:
@@ -91,16 +91,16 @@ class Contents:
         stored = self._stored.get(deed.began, NEVER)
         is_cut_off = any(deed.began < end < stored for end in self._ends.get(deed.session, ()))
         ended = counts = deed.ended if deed.has_succeeded else NEVER
-        if is_cut_off and (deed.is_held_back or self._seemed_removed(deed)) and not deed.is_synced:
+        if is_cut_off and (deed.is_held_back or self._seemed_removed(deed, deed.ended)) and not deed.is_synced:
             reached["writes lost" if stored == NEVER else "writes that landed late"] += 1
             ended, counts = NEVER if stored == NEVER else ended, max(ended, stored)
         self._puts["slot", number, slot].append(_Put(deed.began, deed.began, ended, counts, deed))
         for before in range(slot + 1):
             self._puts["reaches", number, before].append(_Put(True, deed.began, ended, counts, deed))
 
-    def _seemed_removed(self, write: Deed) -> bool:
-        """Whether its mount may have taken the file's last name by a change that is lost: close drops the bytes."""
-        removals = (one for one in self._lost if isinstance(one.operation, Unlink | Rename) and one.began < write.ended)
+    def _seemed_removed(self, write: Deed, until: int) -> bool:
+        """Whether its mount may have taken the file's last name by then, by a change that is lost: that drops bytes."""
+        removals = (one for one in self._lost if isinstance(one.operation, Unlink | Rename) and one.began < until)
         return any(one.session == write.session and write.numbers[0] in one.numbers for one in removals)
 
     def _note_truncation(self, deed: Deed, slots: int, ended: int) -> None:
