@@ -11,7 +11,7 @@ import trio.testing
 from trio.testing import MockClock
 
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import ROOT
+from dwd.model.ids import ROOT, LeaseId
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.units import NS_PER_S
 from dwd.namespace.commands import SetAttributes, SetXattr
@@ -164,6 +164,21 @@ async def test_emptying_at_open_asks_once_for_the_inode(world: World, autojump_c
     asked = world.client.asked_for(GetInode)
     await world.files.open(made.number, os.O_TRUNC, privileged=False)
     assert (world.client.asked_for(GetInode) - asked, world.stored(made.number)) == (1, b"")
+
+
+async def test_without_its_lease_a_read_waits_for_what_flies_under_it(world: World, autojump_clock: MockClock) -> None:
+    """It may be stored already, and another mount may have written there since."""
+    made, fh = await world.open()
+    world.welcome(exclusive=False)
+    world.dirty.write(made.number, 0, b"old", now=trio.current_time(), mtime=1, lease=LeaseId(1))
+    world.client.open = trio.Event()
+    world.flusher.written()
+    await trio.sleep(2)
+    with trio.move_on_after(1) as bound:
+        await world.read(fh)
+    assert bound.cancelled_caught
+    world.client.open.set()
+    assert await world.read(fh) == b"old"
 
 
 async def test_a_write_beyond_the_largest_file_is_refused(world: World, autojump_clock: MockClock) -> None:

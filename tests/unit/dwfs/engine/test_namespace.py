@@ -154,6 +154,19 @@ async def test_a_file_whose_bytes_were_refused_may_replace_again(
     assert world.client.volume.find(b"new") is None
 
 
+async def test_a_file_whose_removal_is_declined_has_lost_its_bytes(world: World, autojump_clock: MockClock) -> None:
+    """They were dropped with its name."""
+    made, fh = await world.open()
+    await world.files.write(fh, 0, b"content")
+    world.files.release(fh)
+    world.client.catch_up()
+    world.client.declines.append(NamespaceRefusal(errno.EIO))
+    await world.namespace.unlink(ROOT, b"file")
+    assert world.stored(made.number) == b""
+    with pytest.raises(NamespaceRefusal):
+        await world.files.fsync(await world.files.open(made.number, os.O_RDONLY, privileged=False))
+
+
 async def test_a_whiteout_is_the_daemons_to_leave(world: World, autojump_clock: MockClock) -> None:
     """What is known of the directory is true behind it; a daemon that knows of none is not asked."""
     world.welcome(exclusive=True)
