@@ -25,7 +25,10 @@ from dwd.namespace.state import State
 _LAST: Final = RequestNumber((1 << 63) - 1)  # no request has a number so high
 _STEP_MAX: Final = 64  # a watermark that rises by no more names the rows that go; finding them costs a range
 
-DAEMON_LABEL: Final = "daemon 2"  # of a daemon's own session; one of before there were leases said "daemon"
+# The label of a daemon's own session says which commands it knows; at first it was "daemon".
+DAEMON_LABEL: Final = "daemon 3"
+WITH_LEASES: Final = ("daemon 2", DAEMON_LABEL)  # and GiveWay
+WITH_SETTLING: Final = (DAEMON_LABEL,)
 FORGET_LEAST = 32  # outcomes dropped at once
 
 
@@ -37,14 +40,14 @@ def find_session(state: State, session: SessionId) -> SessionRecord | None:
     return record
 
 
-def no_node_is_older(state: State) -> bool:
-    """Whether all know the commands that came with DAEMON_LABEL, those of leases and GiveWay: an older one would stop.
+def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
+    """Whether all have one of these labels, and so know a command at which an older one would stop.
 
     A node that has never been started may be of any version.
     """
     labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon}
     nodes = [one.id for one in state.nodes() if one.standing is not NodeStanding.REMOVED]
-    known = {node for node, label in labels if label == DAEMON_LABEL}
+    known = {node for node, label in labels if label in knowing}
     return len(nodes) <= 1 or (known >= set(nodes) and len(known) == len(labels))
 
 

@@ -25,7 +25,7 @@ from dwd.model.region import GeoLevel, RealmMode
 from dwd.model.shown import shown_text
 from dwd.namespace import leases, region_rows
 from dwd.namespace.commands import CloseSession, OpenSession
-from dwd.namespace.sessions import find_session, no_node_is_older
+from dwd.namespace.sessions import WITH_LEASES, all_nodes_are, find_session
 from dwd.namespace.state import State
 from dwd.services.consensus.part import ALONE, Part
 from dwd.services.files.mount_measures import MountMeasures
@@ -158,7 +158,7 @@ class Mounts:
         """
         state, now = self._metadata.state, trio.current_time()
         is_awaited = self._part.is_alone() and any(now < mount.awaited_until for mount in self._mounts.values())
-        return not (state.volume.region or is_awaited) and no_node_is_older(state)
+        return not (state.volume.region or is_awaited) and all_nodes_are(state, WITH_LEASES)
 
     async def hello(self, peer: MountPeer, hello: Hello) -> tuple[Mount, Welcome]:
         """Take a connection in.

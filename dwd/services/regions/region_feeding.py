@@ -32,7 +32,7 @@ from dwd.namespace.promising import latest
 from dwd.namespace.realms import is_changed_here
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Acked, GiveWay
-from dwd.namespace.sessions import no_node_is_older
+from dwd.namespace.sessions import WITH_LEASES, all_nodes_are
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.metadata import Metadata
@@ -218,7 +218,7 @@ class Feeding:
         """
         state = self._metadata.state
         for news in self._other_homes(request):
-            if no_node_is_older(state):
+            if all_nodes_are(state, WITH_LEASES):
                 await self._metadata.perform(news)
         if self._other_homes(request) and not merging.copied_from(state):  # a whole sync waits for such words
             raise Overloaded("another region has taken its place as a home, and it has not heard of that yet")

@@ -14,7 +14,7 @@ from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import merging, region_rows
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Confirm, SettleChanges
-from dwd.namespace.sessions import no_node_is_older
+from dwd.namespace.sessions import WITH_SETTLING, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
@@ -112,8 +112,7 @@ class Replicating:
         while True:
             await next_beat(_CONFIRM_S)
             with suppress(DwError):
-                # The command came with those of leases: an older node would stop at it.
-                while merging.has_merging(state) and merging.settled(state, 1) and no_node_is_older(state):
+                while merging.has_merging(state) and merging.settled(state, 1) and all_nodes_are(state, WITH_SETTLING):
                     await self._metadata.perform(SettleChanges())
                     await trio.sleep(_SETTLE_S)
 

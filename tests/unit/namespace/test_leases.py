@@ -31,7 +31,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.lease_commands import OfLeases, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import LeaseRecord, LeaseStanding
-from dwd.namespace.sessions import DAEMON_LABEL, no_node_is_older
+from dwd.namespace.sessions import DAEMON_LABEL, WITH_LEASES, WITH_SETTLING, all_nodes_are
 from dwd.namespace.state import State
 from tests.unit.namespace.test_formats import pinned
 from tests.unit.namespace.volume import DIRECTORY, FILE, Volume
@@ -236,16 +236,20 @@ def test_leases_end_with_their_session_and_outlive_a_daemon() -> None:
 def test_none_while_a_node_may_not_know_of_them() -> None:
     """It would stop at the command. What a node knows is said by the session of its daemon."""
     volume = Shared()
-    assert no_node_is_older(volume.state)
+    assert all_nodes_are(volume.state, WITH_LEASES)
     for node in map(NodeId, (1, 2)):
         volume.do(PutNode(node, f"n{node}", f"h:{node}", "", "", "", NodeStanding.ACTIVE, witness=False))
     volume.do(OpenSession(SessionId(b"1" * 16), DAEMON_LABEL, NodeId(1), daemon=True))
-    assert not no_node_is_older(volume.state)
+    assert not all_nodes_are(volume.state, WITH_LEASES)
     volume.do(OpenSession(SessionId(b"2" * 16), "daemon", NodeId(2), daemon=True))
     volume.do(OpenSession(SessionId(b"3" * 16), DAEMON_LABEL, NodeId(2), daemon=True))
-    assert not no_node_is_older(volume.state)
+    assert not all_nodes_are(volume.state, WITH_LEASES)
     volume.do(CloseSession(SessionId(b"2" * 16)))
-    assert no_node_is_older(volume.state)
+    assert all_nodes_are(volume.state, WITH_SETTLING)
+    volume.do(CloseSession(SessionId(b"3" * 16)))
+    volume.do(OpenSession(SessionId(b"4" * 16), "daemon 2", NodeId(2), daemon=True))
+    assert all_nodes_are(volume.state, WITH_LEASES)
+    assert not all_nodes_are(volume.state, WITH_SETTLING)
 
 
 IDS = (LeaseId(7), LeaseId(1 << 40))

@@ -115,7 +115,7 @@ async def test_a_home_that_was_replaced_in_one_directory_goes_on_in_the_rest(
 ) -> None:
     """With the third region, which knows the new home; but not while a node of its own is too old to note that."""
     if not is_up_to_date:
-        monkeypatch.setattr(region_feeding, "no_node_is_older", lambda _: False)
+        monkeypatch.setattr(region_feeding, "all_nodes_are", lambda *_: False)
     async with running(*three_sites(), voters=()) as world:
         old, new, third = world.regions.values()
         taken, below = _realm_of(old, old.site.make(b"d", stat.S_IFDIR | 0o755).number), old.site.next_number
