@@ -39,6 +39,7 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Changed, Mutate
 from dwfs.cache.coherence import Coherence
+from dwfs.cache.dirty import Dirty
 from dwfs.cache.foresight import Foresight
 from dwfs.cache.pages import DirectoryPage
 from dwfs.calls import Call
@@ -63,6 +64,7 @@ class _Foreseen(msgspec.Struct, frozen=True, gc=False):
     operation: NamespaceOperation
     done: Done
     since: float
+    unsent: tuple[InodeNumber, ...]  # what it removes, and has or may get bytes that are dropped for that
 
 
 class Ahead:
@@ -76,6 +78,7 @@ class Ahead:
         coherence: Coherence,
         inodes: Inodes,
         foresight: Foresight,
+        dirty: Dirty,
         flusher: Flusher,
         handles: Handles,
         patience: Patience,
@@ -85,6 +88,7 @@ class Ahead:
         self._coherence = coherence
         self._inodes = inodes
         self._foresight = foresight
+        self._dirty = dirty
         self._flusher = flusher
         self._handles = handles
         self._patience = patience
@@ -192,9 +196,14 @@ class Ahead:
         if done is None:
             return None
         change = self._inodes.cache.changes
-        self._unanswered[change] = _Foreseen(operation, done, trio.current_time())
+        unsent = tuple(filter(self._may_have_unsent, done.orphans))
+        self._unanswered[change] = _Foreseen(operation, done, trio.current_time(), unsent)
         self._client.tell(operation, time, partial(self._heard, change))
         return done
+
+    def _may_have_unsent(self, number: InodeNumber) -> bool:
+        file = self._dirty.get(number)
+        return (file is not None and file.bytes > 0) or self._handles.is_open_for_writing(number)
 
     async def _take_numbers(self) -> None:
         async with self._taking:
@@ -234,9 +243,8 @@ class Ahead:
         self._wary_until = now + _WARY_S
         if _was_never_there(foreseen.operation, failure):
             return
-        for inode in foreseen.done.inodes:
-            if inode.is_regular and inode.number in foreseen.done.orphans:
-                self._handles.failed(inode.number, number)  # it is still there, and its unsent bytes were dropped
+        for survivor in foreseen.unsent:
+            self._handles.failed(survivor, number)
         first = foreseen.done.inodes[0].number
         if self._handles.is_open(first):
             self._handles.failed(first, number)

@@ -71,7 +71,9 @@ def assemble(
     feeder = Feeder(client, coherence, inodes, dirty, handles, feed_pages)
     foresight = Foresight(inodes.cache, names)
     common = _Common(client=client, coherence=coherence, inodes=inodes)
-    ahead = Ahead(**common, options=options, foresight=foresight, flusher=flusher, handles=handles, patience=patience)
+    ahead = Ahead(
+        **common, options=options, foresight=foresight, dirty=dirty, flusher=flusher, handles=handles, patience=patience
+    )
     directories = Directories(**common, names=names, ahead=ahead, references=references, handles=handles)
     leasing = Leasing(
         **common, options=options, names=names, foresight=foresight, flusher=flusher, directories=directories

@@ -203,8 +203,6 @@ class Files:
             await self._flusher.flush_file(number, durable=False)
         self._dirty.truncate(number, size)
         await self._flusher.wait_for_flights(number)
-        if not size:
-            self._handles.torn.pop(number, None)
 
     async def prepare_times(self, number: InodeNumber, *, atime: bool, mtime: bool) -> None:
         """Before times are set: late ones are void, and none may land after."""
@@ -229,9 +227,10 @@ class Files:
             mode = _mode_to_set(inode, None, is_member)
             with self._flusher.emptying(number):
                 await self._inodes.change(SetAttributes(number, mode=mode, size=0, privileged=privileged))
-            return
-        self._dirty.touch(number, mtime=stamp(), realm=inode.realm)
-        self._flusher.written()
+        else:
+            self._dirty.touch(number, mtime=stamp(), realm=inode.realm)
+            self._flusher.written()
+        self._handles.torn.pop(number, None)
 
     async def _read(self, fh: int, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
         file = self._dirty.get(inode.number)

@@ -130,6 +130,8 @@ class Namespace:
             await self._files.prepare_times(change.number, atime=change.atime is not None, mtime=mtime)
         asked = self._inodes.asking()
         changed = (await self._mutate(change)).inodes[0]
+        if change.size == 0:
+            self._torn.pop(change.number, None)
         return self._inodes.shown(await self._inodes.current(changed, asked))
 
     async def unlink(self, parent: InodeNumber, name: bytes) -> None:

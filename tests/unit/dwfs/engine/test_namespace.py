@@ -154,6 +154,21 @@ async def test_a_file_whose_bytes_were_refused_may_replace_again(
     assert world.client.volume.find(b"new") is None
 
 
+async def test_a_stored_file_whose_removal_is_declined_has_lost_nothing(
+    world: World, autojump_clock: MockClock
+) -> None:
+    """Neither fsync nor the mount's end says so."""
+    made, fh = await world.open()
+    await world.files.write(fh, 0, b"content")
+    await world.files.fsync(fh)
+    world.files.release(fh)
+    world.client.declines.append(NamespaceRefusal(errno.EIO))
+    await world.namespace.unlink(ROOT, b"file")
+    assert world.stored(made.number) == b"content"
+    assert world.flusher.lost_files() == 0
+    await world.files.fsync(await world.files.open(made.number, os.O_RDONLY, privileged=False))
+
+
 async def test_a_file_whose_removal_is_declined_has_lost_its_bytes(world: World, autojump_clock: MockClock) -> None:
     """They were dropped with its name."""
     made, fh = await world.open()
