@@ -24,7 +24,7 @@ import pyfuse3
 import trio
 
 from dwfs.cache.spinning import SpinPolicy
-from dwfs.watch import KERNEL, REQUESTS, Ready, Watch
+from dwfs.watch import KERNEL, NOTHING, REQUESTS, Ready, Watch
 
 RUN_S_MAX: Final = 0.0025  # without a checkpoint
 FUNCTION: Final = "_wait_fuse_readable"
@@ -41,12 +41,15 @@ class RequestWait:
         self._checkpoint_at = 0.0
         self._is_attended = False
         self._standing_by: list[trio.Event] = []
+        self._answering: set[trio.lowlevel.Task] = set()  # workers that have a request
         self._called = 0  # of those who stood by, and has not run yet: one at most
 
     async def wait(self) -> bool:
         """True when a request can be read, False when the loop is to end."""
         if self._called and not self._is_attended and self._is_there():
             return True
+        worker = trio.lowlevel.current_task()
+        self._answering.discard(worker)
         while self._is_attended:
             await self._stand_by()
         self._is_attended = True
@@ -57,6 +60,7 @@ class RequestWait:
             return ready is KERNEL or await self._wait_parked()
         finally:
             self._is_attended = False
+            self._answering.add(worker)
             if not self._called and self._standing_by:
                 self._called += 1
                 self._standing_by.pop().set()
@@ -80,7 +84,9 @@ class RequestWait:
         self._checkpoint_at = time.perf_counter() + RUN_S_MAX
 
     async def _wait_asleep(self) -> Ready:
-        # Whoever can run goes first: what the kernel waits for may be about to leave, as the bytes of an fsync.
+        if self._answering:
+            return NOTHING  # a handler waits for tasks that wake each other: each sleep of ours would come between
+        # Whoever can run goes first: what the kernel waits for may be about to leave, as the bytes of a full buffer.
         # In the first turn we may come before them, in the second all have been.
         await self._give_way()
         await self._give_way()

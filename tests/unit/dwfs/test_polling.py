@@ -98,7 +98,7 @@ async def test_a_policy_that_does_not_spin_parks_at_once(kernel: Kernel) -> None
 
 
 async def test_whoever_can_run_does_before_it_sleeps(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An fsync waits for a task that has yet to send its bytes: no request comes before."""
+    """A task has yet to send bytes: no request comes before."""
     monkeypatch.setattr(kernel.watch, "wait_asleep", lambda _: kernel.watch.look())  # finding nothing, it would park
     async with trio.open_nursery() as nursery:
 
@@ -111,6 +111,19 @@ async def test_whoever_can_run_does_before_it_sleeps(kernel: Kernel, monkeypatch
             assert await waiting.wait()
             assert os.read(kernel.reading, 1)
     assert kernel.parked == 0
+
+
+async def test_it_does_not_sleep_while_a_handler_waits(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An answer goes from the receiver to its flight, and from there to the handler: a sleep between costs 2 ms."""
+    monkeypatch.setattr(kernel.watch, "wait_asleep", lambda _: pytest.fail("it sleeps"))
+    waiting = kernel.waiting()
+    kernel.request()
+    assert await waiting.wait()
+    os.read(kernel.reading, 1)
+    kernel.answers = [False]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(waiting.wait)
+    assert kernel.parked == 1
 
 
 async def test_one_worker_attends_and_another_takes_over_when_it_waits(kernel: Kernel) -> None:
