@@ -13,8 +13,8 @@ from typing import Final
 import trio
 
 _BUFFERS_MAX: Final = 512  # of one gathering write; IOV_MAX is 1,024
-_GATHERED_MAX: Final = 128  # then they go
-_GATHERING_S: Final = 0.02  # and after so long: a batch costs both sides as much as four changes in it
+_GATHERED_MAX: Final = 32  # then they go
+_GATHERING_S: Final = 0.002  # and after so long; with 20 ms a verb of dwd came before the mkdir that it was about
 
 
 class Outbox:
