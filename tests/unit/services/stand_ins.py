@@ -63,6 +63,10 @@ class MemorySegments:
         self.in_flight.add(segment)
         return replace(self._volume.segment(bytes(buffer[:length]), wanted), id=segment)
 
+    async def read_pieces(self, segment: Segment, at: int, length: int) -> list[bytes]:
+        """In one."""
+        return [await self.read(segment, at, length)]
+
     async def read(self, segment: Segment, at: int, length: int) -> bytes:
         """Bytes that were kept."""
         if segment.id in self.lost:
