@@ -1,7 +1,13 @@
-"""`python -m dwd`."""
+"""The command `dwd`, and `python -m dwd`."""
 
 import sys
 
-from dwd.cli import main
+from dwd.loading import loading
 
-sys.exit(main())
+with loading():
+    from dwd.cli import main
+
+__all__ = ["main"]
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -16,7 +16,7 @@ from dwd.adapters.data_folder import ADMIN_SOCKET, MOUNT_SOCKET
 from dwd.adapters.http_listener import Securing, open_http_listener
 from dwd.adapters.metadata_search import find_volume
 from dwd.adapters.token_file import read_token
-from dwd.adapters.unix_socket import open_listener, peer_of
+from dwd.adapters.unix_listening import open_listener, peer_of
 from dwd.adapters.wall_clock import SystemClock
 from dwd.codec.memory import GIVE_BACK_S, give_back_freed_memory, keep_freed_memory
 from dwd.codec.volume_identity import VolumeIdentity

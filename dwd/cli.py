@@ -31,6 +31,7 @@ from dwd.gateways.terminal import (
     progress_bar,
     report_json,
 )
+from dwd.loading import loading
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.shown import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
@@ -231,7 +232,8 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
             with suppress(OSError):  # it serves all the same
                 print_warnings(console(stderr=True), started.problems)
         return _show(started, as_json=as_json)
-    from dwd.app import serve  # noqa: PLC0415 - the daemon's modules take longer to load than a verb takes
+    with loading():
+        from dwd.app import serve  # noqa: PLC0415 - the daemon's modules take longer to load than a verb takes
 
     return serve(options)
 
@@ -346,7 +348,8 @@ def _config_check(invocation: Invocation) -> Report | Failed:
 
 
 def _init(invocation: Invocation) -> Report | Failed:
-    from dwd import founding  # noqa: PLC0415 - see _serve
+    with loading():
+        from dwd import founding  # noqa: PLC0415 - see _serve
 
     request = msgspec.convert(invocation.request, InitRequest)
     given = ServeOptions(
@@ -360,7 +363,8 @@ def _init(invocation: Invocation) -> Report | Failed:
 
 
 def _join(invocation: Invocation) -> Report | Failed:
-    from dwd import founding  # noqa: PLC0415 - see _serve
+    with loading():
+        from dwd import founding  # noqa: PLC0415 - see _serve
 
     request = msgspec.convert(invocation.request, JoinCommand)
     return founding.join(invocation.data.absolute(), [Path(path).absolute() for path in request.brick], request)

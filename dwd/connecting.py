@@ -16,7 +16,7 @@ from dwd.adapters.kept_files import KeptFiles
 from dwd.adapters.metadata_opening import OpenMetadata
 from dwd.adapters.operator_files import budget_file, mute_file
 from dwd.adapters.sqlite_snapshot import open_snapshot
-from dwd.adapters.unix_socket import peer_of
+from dwd.adapters.unix_listening import peer_of
 from dwd.adapters.wall_clock import FileClock, SystemClock
 from dwd.beginning import Beginning
 from dwd.codec.volume_identity import VolumeIdentity

@@ -1,7 +1,13 @@
-"""`python -m dwfs`."""
+"""The command `dwfs`, and `python -m dwfs`."""
 
 import sys
 
-from dwfs.cli import main
+from dwd.loading import loading
 
-sys.exit(main())
+with loading():
+    from dwfs.cli import main
+
+__all__ = ["main"]
+
+if __name__ == "__main__":
+    sys.exit(main())

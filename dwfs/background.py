@@ -17,9 +17,8 @@ import msgspec
 from dwd.model.errors import BadConfig, DwError, Fault
 from dwd.model.shown import shown_text
 from dwd.model.units import MIB
-from dwfs.embedded import environment
-from dwfs.foreground import Started
 from dwfs.mounts import find_mount
+from dwfs.starting import Started, environment
 
 LOG_NAME: Final = "dwfs.log"
 _LOG_BYTES_MAX: Final = 8 * MIB  # a longer one is put aside at a start, over the one put aside before

@@ -17,6 +17,7 @@ from typing import Final, NoReturn
 
 import msgspec
 
+from dwd.loading import loading
 from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.protection import parse_protection
@@ -28,9 +29,9 @@ from dwd.wire.remedies import REMEDIES
 from dwfs.asking import mounts_of
 from dwfs.background import MountFailed, is_fault, mount_in_background
 from dwfs.config import VolumeOptions, default_data, parse_options
-from dwfs.foreground import mount_in_foreground, telling, warn
 from dwfs.mounts import MountPoint
 from dwfs.preflight import absolute, check_can_mount
+from dwfs.starting import warn
 from dwfs.top import shown_top, top_live, top_once
 from dwfs.unmounting import unmount
 from dwfs.why_slow import lines_of, subject_of, why_slow
@@ -188,6 +189,9 @@ def _mount(parsed: argparse.Namespace) -> int:
     options = parse_options(_words(parsed.options), is_root=os.getuid() == 0)
     volume = _volume(parsed)
     if parsed.foreground:
+        with loading():
+            from dwfs.foreground import mount_in_foreground, telling  # noqa: PLC0415 - no other command needs all that
+
         with telling(parsed.ready_fd):
             mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
             mount_in_foreground(mountpoint, volume, options, parsed.ready_fd)

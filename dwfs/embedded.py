@@ -4,20 +4,18 @@
 The first start makes the volume if it is not there. A later one is a recovery.
 """
 
-import os
 import subprocess
 import sys
-from pathlib import Path
 from typing import Final
 
 import msgspec
 import trio
 
-import dwfs
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import DataBusy, Fault, Refusal
 from dwfs.config import VolumeOptions
 from dwfs.connecting import DaemonBusy
+from dwfs.starting import environment
 
 _START_S_MAX: Final = 60.0  # replaying a long log takes its time
 _SAID_BYTES_MAX: Final = 4096
@@ -98,9 +96,3 @@ def _failure(done: "subprocess.CompletedProcess[bytes]") -> DaemonNotStarted | D
     if done.returncode != _REFUSED:
         return DaemonNotStarted(text)
     return DaemonBusy(text) if said.code == DataBusy.code else DaemonRefused(text)
-
-
-def environment() -> dict[str, str]:
-    """The daemon's package lies beside this one; it need not be installed."""
-    ours = str(Path(dwfs.__file__ or "").parent.parent)
-    return os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, (ours, os.environ.get("PYTHONPATH"))))}

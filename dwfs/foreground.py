@@ -1,9 +1,8 @@
 """The mount process: runs the app until the mount ends, and tells whoever started it how that begins."""
 
 import os
-import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +19,7 @@ from dwfs import app
 from dwfs.config import MountOptions, VolumeOptions
 from dwfs.mounts import claim, hold_lock
 from dwfs.preflight import unheeded
+from dwfs.starting import Started, warn
 
 _SETTINGS: Final = "dwd.toml"  # in the data folder
 _SETTINGS_BYTES_MAX: Final = MIB  # the daemon refuses a longer one
@@ -29,16 +29,6 @@ class _Settings(msgspec.Struct, frozen=True):
     """What a mount heeds of them."""
 
     log_format: LogFormat = "console"
-
-
-class Started(msgspec.Struct, frozen=True):
-    """What the mount process says through the pipe, once: it serves, or `error` says why not."""
-
-    pid: int
-    code: str = ""
-    error: str = ""
-    fault: bool = False
-    problems: tuple[str, ...] = ()  # of the volume: it serves all the same
 
 
 def mount_in_foreground(
@@ -83,14 +73,6 @@ def log_format_in(data: Path) -> LogFormat:
             return msgspec.toml.decode(file.read(_SETTINGS_BYTES_MAX), type=_Settings).log_format
     except (OSError, *UNDECODABLE, ValueError):  # a number of thousands of digits is a plain ValueError
         return "console"
-
-
-def warn(problems: Iterable[str]) -> None:
-    """Tell who mounts what is wrong with the volume, a line each."""
-    with suppress(OSError):  # it is mounted all the same
-        for problem in problems:
-            sys.stderr.write(f"warning: {problem}\n")
-        sys.stderr.flush()
 
 
 def _run(

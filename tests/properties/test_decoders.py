@@ -30,7 +30,7 @@ _ELSEWHERE: Final = {
     "dwd.adapters.background.BackgroundDaemon.failure": "what our own process says of its end",
     "dwfs.embedded._failure": "what our own process says of its end",
     "dwfs.background._wait": "what our own process says of its start",
-    "dwd.adapters.unix_socket.peer_of": "the kernel's",
+    "dwd.adapters.unix_listening.peer_of": "the kernel's",
     "dwd.adapters.unix_socket.peer_process": "the kernel's",
     "dwfs.peers.peer_of": "the kernel's",
     "dwfs.init_answer.with_our_wishes": "the kernel's: tests/unit/dwfs/test_init_answer.py",

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from dwd import cli
-from dwd.adapters.unix_socket import open_listener, peer_of
+from dwd.adapters.unix_listening import open_listener, peer_of
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.config import ServeOptions
 from dwd.gateways.admin import AdminGateway, Served, ShowProgress, serve_verb
@@ -267,7 +267,7 @@ def test_stop_twice(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         "import sys, trio\n"
         f"sys.path.insert(0, {str(TOP)!r})\n"
         "from pathlib import Path\n"
-        "from dwd.adapters.unix_socket import open_listener, peer_of\n"
+        "from dwd.adapters.unix_listening import open_listener, peer_of\n"
         "from dwd.gateways.admin import AdminGateway, serve_verb\n"
         "from dwd.services.timing.patience import Patience\n"
         "from dwd.wire.reports import StopReport\n"

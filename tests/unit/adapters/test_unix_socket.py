@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.adapters.unix_socket import connect, open_listener, peer_of, peer_process
+from dwd.adapters.unix_listening import open_listener, peer_of
+from dwd.adapters.unix_socket import connect, peer_process
 from dwd.model.errors import BadConfig, DataBusy, Fault
 
 

@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 from dwd.adapters.admin_client import NotRunning, open_admin
-from dwd.adapters.unix_socket import open_listener, peer_of
+from dwd.adapters.unix_listening import open_listener, peer_of
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.gateways import admin
 from dwd.gateways.admin import AdminGateway, Served, ShowProgress, serve_verb
