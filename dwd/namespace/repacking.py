@@ -13,6 +13,7 @@ from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Extent, Placed, Segment
+from dwd.model.units import KIB
 from dwd.namespace import keys, records
 from dwd.namespace.commands import Relocation
 from dwd.namespace.policies import effective
@@ -21,6 +22,7 @@ from dwd.namespace.state import State
 _LIVE_SHARE_LEAST: Final = 0.5
 _SCAN_ROWS: Final = 512  # looked at by one plan, so that planning takes bounded time
 _LOOK_RANGES: Final = 256  # looked for at a time: some five milliseconds
+_GAP_BYTES_MAX: Final = 64 * KIB  # dead bytes between two living pieces that cost less to read than a second read does
 
 
 @attrs.frozen
@@ -47,6 +49,22 @@ class RepackPlan:
     def bytes(self) -> int:
         """The length of the new segment."""
         return sum(move.extent.length for move in self.moves)
+
+
+def runs_of(moves: Iterable[Move]) -> list[list[Move]]:
+    """The moves in their order; those that lie close behind each other in one segment are read together."""
+    runs: list[list[Move]] = []
+    for move in moves:
+        if runs and _is_close_behind(runs[-1][-1].extent, move.extent):
+            runs[-1].append(move)
+        else:
+            runs.append([move])
+    return runs
+
+
+def _is_close_behind(before: Extent, extent: Extent) -> bool:
+    gap = extent.at - before.at - before.length
+    return not extent.inline and extent.segment == before.segment and 0 <= gap <= _GAP_BYTES_MAX
 
 
 def bounded(moves: Iterable[Move], protection: Protection) -> RepackPlan:
@@ -161,6 +179,14 @@ def living_in(state: State, segment: Segment) -> Iterator[Move]:
 
 def _living_of(state: State, segment: Segment, contents: Iterable[Placed]) -> Iterator[Move]:
     for placed in contents:
-        for offset, extent in state.extents(placed.inode, placed.offset, placed.offset + placed.length):
+        for offset, extent in _extents_within(state, placed):
             if extent.segment == segment.id and extent.at - placed.at == offset - placed.offset:
                 yield Move(placed.inode, offset, extent)
+
+
+def _extents_within(state: State, placed: Placed) -> Iterable[tuple[int, Extent]]:
+    """What is written again mostly has the same places, and one row is found much quicker than a range of them."""
+    first = state.find_extent(placed.inode, placed.offset)
+    if first is not None and first.length >= placed.length:
+        return ((placed.offset, first),)
+    return state.extents(placed.inode, placed.offset, placed.offset + placed.length)

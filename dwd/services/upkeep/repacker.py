@@ -13,7 +13,7 @@ from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
 from dwd.namespace.commands import Relocate
-from dwd.namespace.repacking import Move, RepackPlan, plan_inline, planning_compaction
+from dwd.namespace.repacking import Move, RepackPlan, plan_inline, planning_compaction, runs_of
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.services.timing.beats import next_beat
@@ -91,14 +91,11 @@ class Repacker:
         buffer = new_buffer(plan.bytes)
         position = 0
         relocations = []
-        for move in plan.moves:
-            try:
-                raw = await self._bytes_of(move)
-            except SegmentLost:
-                continue
-            buffer[position : position + move.extent.length] = raw
-            relocations.append(move.relocation(position))
-            position += move.extent.length
+        for run in runs_of(plan.moves):
+            for move, raw in await self._readable(run):
+                buffer[position : position + move.extent.length] = raw
+                relocations.append(move.relocation(position))
+                position += move.extent.length
         if not relocations:
             return 0
         margin = self._margin(plan)
@@ -117,10 +114,19 @@ class Repacker:
         margins = (sum(brick in here for brick in source.bricks) - source.protection.k for source in sources)
         return min(plan.protection.m, max([0, *margins]))
 
-    async def _bytes_of(self, move: Move) -> Buffer:
-        if move.extent.inline:
-            return move.extent.data
-        segment = self._metadata.state.find_segment(move.extent.segment)
+    async def _readable(self, run: list[Move]) -> list[tuple[Move, Buffer]]:
+        """Those of a run that can be read, with their bytes: damage in one, or between two, keeps no other there."""
+        first, last = run[0].extent, run[-1].extent
+        if first.inline:
+            return [(run[0], first.data)]
+        try:
+            raw = memoryview(await self._read(first.segment, first.at, last.at + last.length - first.at))
+        except SegmentLost:
+            return [] if len(run) == 1 else [found for move in run for found in await self._readable([move])]
+        return [(move, raw[move.extent.at - first.at :][: move.extent.length]) for move in run]
+
+    async def _read(self, number: SegmentId, at: int, length: int) -> Buffer:
+        segment = self._metadata.state.find_segment(number)
         if segment is None:
-            return bytes(move.extent.length)  # it was freed since the plan was made: the relocation is void
-        return await self._segments.read(segment, move.extent.at, move.extent.length)
+            return bytes(length)  # it was freed since the plan was made: the relocations are void
+        return await self._segments.read(segment, at, length)

@@ -2,9 +2,12 @@
 
 from typing import cast
 
+import pytest
 import trio
 
+from dwd.model.errors import SegmentLost
 from dwd.model.ids import InodeNumber, SegmentId
+from dwd.model.segment import Segment
 from dwd.namespace.commands import FileData, SetPolicy, StoreData
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments
@@ -74,3 +77,36 @@ async def test_plan_of_which_nothing_can_be_read() -> None:
     assert plan.moves
     assert await repacker.perform(plan) == 0
     assert segments.wanted == []
+
+
+class RottenSegments(MemorySegments):
+    """Segments that count their reads, and of which one byte may be beyond mending."""
+
+    reads = 0
+    rotten = -1
+
+    async def read(self, segment: Segment, at: int, length: int) -> bytes:
+        """Bytes that were kept."""
+        self.reads += 1
+        if at <= self.rotten < at + length:
+            raise SegmentLost(f"byte {self.rotten}")
+        return await super().read(segment, at, length)
+
+
+@pytest.mark.parametrize(("rotten", "moved", "reads"), [(-1, 20, 1), (45, 20, 21), (65, 19, 21)])
+async def test_small_pieces_are_read_together(rotten: int, moved: int, reads: int) -> None:
+    """One read, not one for each. Damage between them keeps none where it is, and damage in one only that."""
+    volume, content = Volume(), bytes(range(200)) * 3
+    number = volume.make(b"written at random").number
+    pieces = tuple((offset, 10, offset) for offset in range(0, len(content), 10))
+    volume.do(StoreData(volume.segment(content), (FileData(number, pieces),)))
+    for offset in range(10, len(content), 30):
+        volume.write(number, offset, b"." * 20, inline=True)
+    before = volume.read(number)
+    segments = RottenSegments(volume, MIRROR)
+    segments.rotten = rotten
+    repacker = Repacker(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
+    plan, _ = plan_compaction(volume.state, SegmentId(0), MIRROR)
+    assert (await repacker.perform(plan), segments.reads) == (moved, reads)
+    assert volume.read(number) == before
+    volume.check()
