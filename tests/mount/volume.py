@@ -37,6 +37,7 @@ NOBODY: Final = 65534
 _PATIENCE_S: Final = 60.0
 _COMMAND_S_MAX: Final = 150.0
 _POLL_S: Final = 0.01
+_POLL_S_MAX: Final = 0.15
 _WRONG: Final = re.compile(r"\b(?:ERROR|CRITICAL)\b|^Traceback|^\s+\| *Traceback|Exception ignored")
 _MNT_DETACH: Final = 2
 
@@ -125,12 +126,15 @@ def _parser() -> Parser:
 
 
 def wait_until(condition: Callable[[], object], what: str, seconds: float = _PATIENCE_S) -> None:
-    """Poll until it is so."""
-    deadline = time.monotonic() + seconds
+    """Poll until it is so. What is dear to ask is asked less often: it takes the core of who is waited for."""
+    asked_at = time.monotonic()
+    deadline = asked_at + seconds
     while not condition():
-        if time.monotonic() > deadline:
+        now = time.monotonic()
+        if now > deadline:
             raise AssertionError(f"after {seconds:.0f} s it is still not so that {what}")
-        time.sleep(_POLL_S)
+        time.sleep(min(max(_POLL_S, 4 * (now - asked_at)), _POLL_S_MAX))
+        asked_at = time.monotonic()
 
 
 def durably(path: Path, content: bytes = b"x") -> None:
