@@ -3,11 +3,13 @@
 A block has BLOCK_BYTES, doubled as often as it takes for a body to have no more than BLOCKS_MAX of them.
 """
 
+import functools
 from collections.abc import Sequence
 
 import xxhash
 
 from dwd.codec.memory import Buffer
+from dwd.model.checks import invariant
 from dwd.model.errors import CorruptShard
 from dwd.model.limits import BLOCK_BYTES, BLOCKS_MAX
 from dwd.model.units import div_ceil, round_up
@@ -44,6 +46,7 @@ def verify_blocks(checksums: Sequence[int], start: int, data: Buffer, body_lengt
     Raises:
         CorruptShard: naming the first block that is damaged.
     """
+    invariant(start + len(data) <= body_length, "E8", (start, len(data), body_length))
     block = block_bytes(body_length)
     first, found = start // block, _checksums(data, block)
     if found == checksums[first : first + len(found)]:  # in one step, for every read comes by here
@@ -55,4 +58,10 @@ def verify_blocks(checksums: Sequence[int], start: int, data: Buffer, body_lengt
 
 def _checksums(data: Buffer, block: int) -> tuple[int, ...]:
     view = memoryview(data)
-    return tuple(map(xxhash.xxh3_64_intdigest, [view[start : start + block] for start in range(0, len(view), block)]))
+    return tuple(map(xxhash.xxh3_64_intdigest, map(view.__getitem__, _slices(block)[: div_ceil(len(view), block)])))
+
+
+@functools.cache  # bounded: a block's length is a power of two
+def _slices(block: int) -> tuple[slice, ...]:
+    """Made once: making them took a third as long as the checksums."""
+    return tuple(slice(start, start + block) for start in range(0, BLOCKS_MAX * block, block))

@@ -32,7 +32,7 @@ _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 
 # bytearray(length) clears what is about to be filled; the C API's, given no bytes to copy, does not.
-_uncleared: Final[Callable[[None, int], bytearray]] = ctypes.PYFUNCTYPE(
+_new_bytearray: Final[Callable[[None, int], bytearray]] = ctypes.PYFUNCTYPE(
     ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t
 )(("PyByteArray_FromStringAndSize", ctypes.pythonapi))
 
@@ -61,6 +61,11 @@ def give_back_freed_memory() -> None:
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)
+
+
+def uncleared(length: int) -> bytearray:
+    """So many bytes of any content, for who fills them all."""
+    return _new_bytearray(None, length)
 
 
 def joined(pieces: Iterable[Buffer]) -> Buffer:
@@ -109,7 +114,7 @@ class Scratches:
 
     def allocate(self, length: int) -> Writable:
         """So many bytes, of any content: lent, unless they are too few to keep a piece of the pool for."""
-        return self.lend(length) if length >= _HUGE_BYTES else _uncleared(None, length)
+        return self.lend(length) if length >= _HUGE_BYTES else uncleared(length)
 
     def clear(self) -> None:
         """Keep none of those that are kept now."""

@@ -8,7 +8,7 @@ import functools
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dwd.codec.memory import PARITY, Buffer
+from dwd.codec.memory import PARITY, Buffer, uncleared
 from dwd.ec import isal
 from dwd.ec.isal import Tables
 from dwd.model.checks import invariant
@@ -52,7 +52,7 @@ class Codec:
         Raises:
             SegmentLost: fewer than k shards are available.
         """
-        lost = {index: bytearray(length) for index in wanted if index not in available}
+        lost = {index: uncleared(length) for index in wanted if index not in available}
         self.reconstruct_into(lost, available, length)
         return {index: available[index] for index in wanted if index in available} | lost
 

@@ -46,3 +46,10 @@ def test_a_longer_body_has_larger_blocks(length: int, block: int) -> None:
     """As many checksums as the header has room for; what was written when bodies had 4 MiB at most is as it was."""
     assert block_bytes(length) == block * 1024
     assert block_count(length) <= 256
+
+
+def test_nothing_beyond_a_body_passes_unseen() -> None:
+    """It has no checksum."""
+    body = bytes(256 * BLOCK_BYTES)
+    with pytest.raises(AssertionError, match="E8"):
+        verify_blocks(block_checksums(body), 0, body + b"more", len(body))
