@@ -197,12 +197,12 @@ class Client:
             if is_own:
                 TRACER.end("store", perf_counter() - began, failure)
 
-    def begin_store(self, files: tuple[FileData, ...]) -> Call:
-        """Have a few bytes made durable, and look for the answer for a moment, without giving way.
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool) -> Call:
+        """Have a few bytes stored, and look for the answer for a moment, without giving way.
 
         Whoever finds none has to wait in stored(): nobody else keeps the bytes.
         """
-        call = self._begin(Store(self._calls.number(), self._calls.answered(), files, durable=True), patient=True)
+        call = self._begin(Store(self._calls.number(), self._calls.answered(), files, durable), patient=True)
         if self._answer_comes(call, self._answers if self._calls.parked else self._syncs):
             _keep(call)
         return call

@@ -143,7 +143,7 @@ class Flusher:
         if file is not None:
             TRACER.kept()  # its flights belong to the operation in hand
             try:
-                sent = durable and self._send_little(file)
+                sent = self._send_little(file, durable=durable)
                 if not (sent and file.idle):
                     with self._patience.bounded(f"the bytes of inode {number} were not taken within the bound"):
                         sent |= await self._send_file(file, durable=durable)
@@ -239,19 +239,19 @@ class Flusher:
         self._times_sent = now
         return True
 
-    def _send_little(self, file: DirtyFile) -> bool:
-        """Send the few bytes of an fsync in its own turn: mostly the answer comes in it as well. False: not so few."""
+    def _send_little(self, file: DirtyFile, *, durable: bool) -> bool:
+        """Send a few bytes in the turn of who waits: mostly the answer comes in it as well. False: not so few."""
         if file.flights or not 0 < file.waiting.bytes <= INLINE_BYTES_MAX:
             return False
         flight = self._dirty.plan_file(file)
         if flight is None:
             return False
         asked = self._inodes.asking()
-        call = self._client.begin_store(shipment(flight)[0])
+        call = self._client.begin_store(shipment(flight)[0], durable=durable)
         if isinstance(call.reply, Stored):
             self._stored(flight, call.reply, asked)
         else:
-            self._start(partial(self._store, durable=True, begun=(call, asked)), flight)
+            self._start(partial(self._store, durable=durable, begun=(call, asked)), flight)
         return True
 
     async def _send_file(self, file: DirtyFile, *, durable: bool) -> bool:

@@ -86,10 +86,10 @@ class GrantingClient(SharedClient):
         await self._come_back()
         return await super().store(files, payload, durable=durable)
 
-    def begin_store(self, files: tuple[FileData, ...]) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool) -> Call:
         if self.turn.holder in (None, self):
-            return super().begin_store(files)
-        return Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable=True), [], 0.0, 0.0, 0)
+            return super().begin_store(files, durable=durable)
+        return Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable), [], 0.0, 0.0, 0)
 
     def ask(self, request: wire.Request) -> Call:
         return super().ask(request) if self.turn.holder in (None, self) else Call(0, request, [], 0.0, 0.0, 0)

@@ -345,12 +345,12 @@ async def test_an_fsync_sleeps_for_its_answer_unless_others_wait(
     monkeypatch.setattr(Watch, "look", lambda _, timeout_ms=0: asleep.append(timeout_ms) or NOTHING)
     async with connected(tmp_path / "socket") as world:
         for _ in range(4 * spinning.MISSES_MAX):
-            world.client.begin_store(())
+            world.client.begin_store((), durable=True)
         assert asleep == [SLEEP_MS] * 4 * spinning.MISSES_MAX
         world.nursery.start_soon(world.client.call, wire.Barrier())
         while not world.client._calls.parked:
             await trio.lowlevel.checkpoint()
         asleep.clear()
         for _ in range(4 * spinning.MISSES_MAX):
-            world.client.begin_store(())
+            world.client.begin_store((), durable=True)
         assert asleep.count(SLEEP_MS) < spinning.MISSES_MAX

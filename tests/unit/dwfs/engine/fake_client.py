@@ -149,16 +149,17 @@ class FakeClient(Client):
         inodes = (self._inode(file.number) for file in files)
         return wire.Stored(tuple(inode for inode in inodes if inode is not None), self.available)
 
-    def begin_store(self, files: tuple[FileData, ...]) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool) -> Call:
         """Answered at once, whenever nothing holds stores back."""
-        call = Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable=True), [], 0.0, 0.0, 0)
+        call = Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable), [], 0.0, 0.0, 0)
         if self.open.is_set() and not self.failures:
             self.catch_up()
-            call.reply = self._store(files, b"", durable=True)
+            call.reply = self._store(files, b"", durable=durable)
         return call
 
     async def stored(self, call: Call) -> wire.Stored:
-        return await self.store(_files(call), (), durable=True)
+        assert isinstance(call.request, wire.Store)
+        return await self.store(call.request.files, (), durable=call.request.durable)
 
     def ask(self, request: wire.Request) -> Call:
         """Answered at once: what comes later is then older than it looks, as on a socket."""
@@ -206,8 +207,3 @@ class FakeClient(Client):
 
     def _inode(self, number: InodeNumber) -> Inode | None:
         return self._volume.state.find_inode(number)
-
-
-def _files(call: Call) -> tuple[FileData, ...]:
-    assert isinstance(call.request, wire.Store)
-    return call.request.files
