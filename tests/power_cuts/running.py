@@ -106,9 +106,9 @@ def left_out_outcome(unsynced: str, *, from_the_start: bool, restarts_max: int |
         return trial.outcome(few, from_the_start=from_the_start)
 
 
-def pairs(seed: int) -> Iterator[Job]:
-    """All pairs, in an order drawn by the seed."""
-    return _jobs(list(bounded(2)), seed)
+def pairs(seed: int, count: int | None = None) -> Iterator[Job]:
+    """So many pairs, drawn by the seed; None: all."""
+    return _jobs(list(bounded(2)), seed, count)
 
 
 def triples(seed: int, count: int | None = None) -> Iterator[Job]:

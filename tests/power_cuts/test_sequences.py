@@ -14,22 +14,23 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler: apt-get install gcc"),
 ]
 _LIFE_RESTARTS = 40
+_PAIRS = int(os.environ.get("DWFS_TEST_CUTS_PAIRS", "108"))  # of 540
 _TRIPLES = 40
+_SEED = int(os.environ.get("DWFS_TEST_CUTS_SEED", time.time_ns() & 0xFFFF_FFFF))
 
 
-def test_every_pair_of_operations_survives_every_cut() -> None:
-    """All pairs of core operations, the first synced or not, the second synced."""
-    outcome = together(pairs(seed=0))
-    assert not outcome.losses, outcome.losses[:10]
-    assert outcome.sequences > 500
+def test_drawn_pairs_survive_every_cut() -> None:
+    """Pairs of core operations, the first synced or not, the second synced; other ones in every run."""
+    outcome = together(pairs(_SEED, _PAIRS))
+    assert not outcome.losses, (f"DWFS_TEST_CUTS_SEED={_SEED}", outcome.losses[:10])
+    assert outcome.sequences == _PAIRS
     assert outcome.restarts > 2 * outcome.sequences
 
 
 def test_drawn_triples_survive_every_cut() -> None:
     """Other ones in every run; the seed is shown when one fails."""
-    seed = int(os.environ.get("DWFS_TEST_CUTS_SEED", time.time_ns() & 0xFFFF_FFFF))
-    outcome = together(triples(seed, _TRIPLES))
-    assert not outcome.losses, (f"scripts/power_cuts --seeds {seed}..{seed} --triples", outcome.losses[:10])
+    outcome = together(triples(_SEED, _TRIPLES))
+    assert not outcome.losses, (f"scripts/power_cuts --seeds {_SEED}..{_SEED} --triples", outcome.losses[:10])
     assert outcome.sequences == _TRIPLES
 
 

@@ -69,7 +69,10 @@ def judge(
     restarts_max: int | None,
     judged: Callable[[Debt], str | None],
 ) -> Outcome:
-    """Make an image of every cut of a recording, and let each be judged; both disks are as the recording found them."""
+    """Make an image of every cut of a recording, and let each be judged, until one has lost something.
+
+    Both disks are as the recording found them.
+    """
     cuts = survey(disks[0], notes, seed)
     if restarts_max is not None:
         cuts.keep(restarts_max, seed)
@@ -84,6 +87,7 @@ def judge(
         what = judged(debt)
         if what is not None:
             outcome.losses.append(Loss(step.after, debt.issued, step.choice, what))
+            break
     return outcome
 
 
