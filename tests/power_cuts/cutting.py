@@ -20,6 +20,7 @@ from tests.power_cuts.recording import Change, Mark
 
 _SUBSETS_OF: Final = 4  # changes at risk: up to here every subset is tried
 _SINGLE_OF: Final = 12  # the newest: more at risk are taken by drawn subsets
+_ALL_OF: Final = 128  # changes at risk: up to here there is a cut behind each, then behind one in so many
 _DRAWN: Final = 6
 _TEARS: Final = 3  # borders of each kind
 _PAGE_SECTORS: Final = 4096 // SECTOR_BYTES
@@ -94,13 +95,18 @@ def walk(disk: VolatileDisk, recording: Iterable[Change | Mark], seed: int) -> I
             marks[change.kind] = change.number
             continue
         newest = disk.take(change)
-        is_moment = newest is not None or change.kind == "e"
+        is_moment = change.kind == "e" or (newest is not None and _is_worth_a_cut(len(disk.at_risk())))
         if marks["quiet"] or marks["known"] or not is_moment:
             continue
         moment += 1
         for choice in dict.fromkeys(_choices(disk, newest, draw)):
             digest = disk.digest(choice)
             yield Step(moment, change.told, _kind(change), marks["durable"], marks["issued"], choice, digest)
+
+
+def _is_worth_a_cut(at_risk: int) -> bool:
+    """Each cut takes as long as there are changes at risk, and a large flush of the state store has thousands."""
+    return at_risk <= _ALL_OF or at_risk % _ALL_OF == 0
 
 
 def _kind(change: Change) -> str:

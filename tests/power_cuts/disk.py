@@ -28,6 +28,7 @@ from tests.power_cuts.recording import Change
 
 SECTOR_BYTES: Final = 512
 _LARGE_BYTES: Final = 1 << 20
+_EMPTY_DIGEST: Final = xxh3_128_digest(b"")
 
 
 @attrs.frozen
@@ -294,6 +295,8 @@ class VolatileDisk:
             parts += name.encode(), b"/"
             if isinstance(found, _File):
                 parts.append(found.digest(choice))
+            elif not (found.durable or found.changes):  # as most of a brick's 256 are
+                parts.append(_EMPTY_DIGEST if found.hot else found.cold_digest)
             else:
                 parts.append(self._digest(found, choice) if found.hot else found.cold_digest)
         return xxh3_128_digest(b"\0".join(parts))

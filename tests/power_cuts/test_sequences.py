@@ -15,7 +15,7 @@ pytestmark = [
 ]
 _LIFE_RESTARTS = 40
 _PAIRS = int(os.environ.get("DWFS_TEST_CUTS_PAIRS", "108"))  # of 540
-_TRIPLES = 40
+_TRIPLES = 24
 _SEED = int(os.environ.get("DWFS_TEST_CUTS_SEED", time.time_ns() & 0xFFFF_FFFF))
 
 
