@@ -19,6 +19,7 @@ from dwd.namespace import (
     epochs,
     files,
     leases,
+    merge_rows,
     merging,
     nodes,
     outbox,
@@ -201,6 +202,9 @@ def _dispatch_agreement(state: State, operation: region_commands.OfAgreement) ->
             return merging.confirm(state, operation)
         case region_commands.SettleChanges():
             return Done(value=merging.settle(state))
+        case region_commands.MergeByName():
+            merge_rows.begin_by_name(state)
+            return Done()
         case region_commands.SettleConflict():
             return resolving.settle_conflict(state, operation)
         case _:

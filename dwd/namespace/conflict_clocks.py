@@ -10,8 +10,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import ConflictKind, RegionId, Seen, Stamp
 from dwd.namespace import keys, merge_rows
 from dwd.namespace.changes import kept_index, maker
-from dwd.namespace.merge_rows import ConflictRecord
-from dwd.namespace.merging import change_at
+from dwd.namespace.merge_rows import ConflictRecord, change_at
 from dwd.namespace.state import State
 
 

@@ -15,12 +15,15 @@ from dwd.model.region import RealmId, RegionId, Stamp
 
 VOLUME: Final = b"V"
 LOST: Final = b"l"
+BY_NAME: Final = b"m"
 SCRUB: Final = b"C"
 AUTHORITY: Final = b"A"
 COOKIE_ORDINAL_BITS: Final = 7  # a cookie tells 128 names of one directory with one hash apart
 COOKIE_FIRST: Final = 3  # 0 is the start; 1 and 2 are left to the mount for . and ..
 _HASH_BITS: Final = 55
 _HASH_MASK: Final = (1 << _HASH_BITS) - 1
+_SHARE: Final = 2 << 62  # in table W: numbers of inodes are below this, and those of directories below half of it
+_NAME: Final = 3 << 62
 
 _number = struct.Struct(">cQ").pack
 _pair = struct.Struct(">cQQ").pack
@@ -183,6 +186,26 @@ def change(stamp: Stamp) -> bytes:
 def touch(number: InodeNumber, stamp: Stamp) -> bytes:
     """Table W: which inodes those changed, each in the same order."""
     return _number(b"W", number) + _stamp(*msgspec.structs.astuple(stamp))
+
+
+def share_of(directory: InodeNumber) -> InodeNumber:
+    """The number in table W for changes that share a directory: see entangling.py."""
+    return InodeNumber(_SHARE | directory % (_NAME - _SHARE))
+
+
+def shared_by(number: InodeNumber) -> InodeNumber:
+    """The directory that such a number is of; 0: it is no such number."""
+    return InodeNumber(number - _SHARE if _SHARE <= number < _NAME else 0)
+
+
+def name_in(directory: InodeNumber, named: bytes, seed: int) -> InodeNumber:
+    """The number in table W for changes of one name. Two that have the same are merely kept in order, too."""
+    return InodeNumber(_NAME | name_hash(inode(directory) + named, seed))
+
+
+def is_name(number: InodeNumber) -> bool:
+    """Whether it is such a number."""
+    return number >= _NAME
 
 
 def stamp_of(key: bytes) -> Stamp:

@@ -2,6 +2,7 @@
 
 L: changes that are not settled yet, in their total order. W: which inodes they touched. n: the names of each inode.
 a: directories that became one with another. h: what each region has said last. x: conflicts.
+m: since when changes share directories.
 """
 
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from enum import IntFlag
 
 import msgspec
 
+from dwd.model.checks import invariant
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId, Seen, Stamp
@@ -92,11 +94,35 @@ class LostRecord(msgspec.Struct, frozen=True, array_like=True):
     updates: int
 
 
+class SharingRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table m: it is there once MergeByName was applied."""
+
+    changed: LogIndex
+
+
 CHANGE = records.Format(ChangeRecord)
 TOUCH = records.Format(TouchRecord)
 HEARD = records.Format(HeardRecord)
 CONFLICT = records.Format(ConflictRecord)
 LOST = records.Format(LostRecord)
+SHARING = records.Format(SharingRecord)
+
+
+def is_by_name(state: State) -> bool:
+    """Whether changes share directories. Until then each has them whole, as older versions have it."""
+    return state.store.get(keys.BY_NAME) is not None
+
+
+def begin_by_name(state: State) -> None:
+    """From now on they do; what is remembered of earlier ones stays true."""
+    state.put(keys.BY_NAME, SHARING.encode(SharingRecord(state.index)))
+
+
+def change_at(state: State, stamp: Stamp) -> ChangeRecord:
+    """A change that is not settled."""
+    raw = state.store.get(keys.change(stamp))
+    invariant(raw is not None, "N11", stamp)
+    return CHANGE.decode(raw or b"")
 
 
 def touches(state: State, number: InodeNumber) -> list[tuple[Stamp, TouchRecord]]:
@@ -107,7 +133,7 @@ def touches(state: State, number: InodeNumber) -> list[tuple[Stamp, TouchRecord]
 
 def is_unsettled(state: State, number: InodeNumber) -> bool:
     """Whether a change of an inode may still be taken back: then it is not forgotten."""
-    return any(state.store.range(*keys.rows_of(b"W", number), 1))
+    return any(any(state.store.range(*keys.rows_of(b"W", one), 1)) for one in (number, keys.share_of(number)))
 
 
 def _named(state: State, number: InodeNumber) -> list[tuple[InodeNumber, bytes, bytes]]:
@@ -142,9 +168,12 @@ def put_name(state: State, number: InodeNumber, parent: InodeNumber, name: bytes
 
 def directory_of(state: State, number: InodeNumber) -> InodeNumber:
     """The directory that a number stands for now."""
-    while (raw := state.store.get(keys.merged(number))) is not None:
-        number = records.MERGED.decode(raw).number
-    return number
+    passed = [number]
+    while (raw := state.store.get(keys.merged(passed[-1]))) is not None:
+        passed.append(records.MERGED.decode(raw).number)
+    if state.undo is not None and number:
+        state.undo.passed.update(passed)
+    return passed[-1]
 
 
 def put_merged(state: State, number: InodeNumber, into: InodeNumber) -> None:

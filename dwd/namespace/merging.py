@@ -3,7 +3,8 @@
 Rules: all changes of such realms have one total order, that of their stamps. What stands here is what they come to when
 they are applied in that order. A change that comes late is put in its place: those behind it are taken back, the last
 first, and applied again behind it ("A highly-available move operation for replicated trees", Kleppmann et al., has this
-for moves; here it is for all, so only resolving.py has to know what a change means).
+for moves; here it is for all, so only resolving.py has to know what a change means). Those that have nothing to do
+with it stay where they are: entangling.py.
 
 A change is kept until it is settled: no region can send anything that goes before it, and every region has seen it.
 Never by time alone: a region that is away keeps all that it has not seen, until it is removed.
@@ -18,16 +19,15 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
-from dwd.model.checks import invariant
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.region import REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Seen, Stamp
-from dwd.namespace import files, keys, merge_rows, outbox, policies, records, region_rows, taking_over
+from dwd.namespace import entangling, files, keys, merge_rows, outbox, policies, records, region_rows, taking_over
 from dwd.namespace.change_effects import Dispatch
-from dwd.namespace.changes import Change, meant, named, pieces_of, source_of, stripped
+from dwd.namespace.changes import Change, meant, pieces_of, source_of, stripped
 from dwd.namespace.commands import FileData, MakeNode, Shippable, Shipped, StoreData
-from dwd.namespace.merge_rows import ChangeRecord, HeardRecord
+from dwd.namespace.merge_rows import ChangeRecord, HeardRecord, change_at
 from dwd.namespace.outcomes import Done
 from dwd.namespace.region_commands import Confirm
 from dwd.namespace.resolving import Turn
@@ -139,13 +139,13 @@ def _put_in_place(
     """
     ours: dict[InodeNumber, Inode] = {}
     waiting = {one.stamp: one for one in came}
-    first, numbers = came[0].stamp, {number for one in came for number in named(one)}
+    first, numbers = came[0].stamp, {number for one in came for number in entangling.foreseen(state, one)}
     while True:
-        for stamp in sorted(_entangled(state, first, numbers), reverse=True):
+        for stamp in sorted(entangling.entangled(state, first, numbers), reverse=True):
             waiting[stamp] = _take_back(state, stamp, freed, ours)
         for stamp in sorted(waiting):
             numbers.update(_apply_again(state, waiting[stamp], merged, freed, dispatch))
-        if _entangled(state, first, numbers) <= waiting.keys():
+        if entangling.entangled(state, first, numbers) <= waiting.keys():
             break
         for stamp in sorted(waiting, reverse=True):
             waiting[stamp] = _take_back(state, stamp, freed, ours)
@@ -172,50 +172,26 @@ def _apply_again(
     return touched
 
 
-def _entangled(state: State, first: Stamp, numbers: Iterable[InodeNumber]) -> set[Stamp]:
-    """Changes behind a stamp that have to do with these inodes, or with what such changes have to do with."""
-    found: set[Stamp] = set()
-    known = set(numbers)
-    pending = list(known)
-    while pending:
-        number = pending.pop()
-        for key, _ in state.store.range(keys.touch(number, first), keys.rows_of(b"W", number)[1]):
-            stamp = keys.stamp_of(key)
-            if stamp not in found:
-                found.add(stamp)
-                more = set(change_at(state, stamp).touched) - known
-                known |= more
-                pending += more
-    return found
-
-
-def change_at(state: State, stamp: Stamp) -> ChangeRecord:
-    """A change that is not settled."""
-    raw = state.store.get(keys.change(stamp))
-    invariant(raw is not None, "N11", stamp)
-    return merge_rows.CHANGE.decode(raw or b"")
-
-
 def _keep(state: State, one: Change, turn: Turn, undo: Undo) -> tuple[InodeNumber, ...]:
     """Remember a change that may be taken back; says what it had to do with. Bytes that it laid over live on."""
-    before, operation = undo.before, stripped(one.operation)
+    operation = stripped(one.operation)
     if isinstance(operation, StoreData):
         mine = set(merging_files(state, operation))
         homes = {file.number for file in operation.files} - mine  # of files that have one: they are in its order
         operation = replace(
             operation, files=tuple(f if f.number in mine else FileData(f.number) for f in operation.files)
         )
-        before = {key: old for key, old in before.items() if key[:1] not in b"IE" or keys.number_of(key) not in homes}
-    changed = {InodeNumber(keys.number_of(key)) for key in before}
-    touched = tuple(sorted({*changed, *turn.touches, *named(one)}))
-    record = ChangeRecord(state.index, operation, one.seen, one.meant, touched, tuple(before.items()), one.source)
+        undo.before = {k: old for k, old in undo.before.items() if k[:1] not in b"IE" or keys.number_of(k) not in homes}
+    touches = entangling.touched(state, one, undo, turn.touches)
+    touched = tuple(sorted(touches))
+    entangling.step_in(state, one, touched, undo.before)
+    record = ChangeRecord(state.index, operation, one.seen, one.meant, touched, tuple(undo.before.items()), one.source)
     edit = files.ExtentEdit(state)
     for extent in merge_rows.held(record):
         edit.hold(extent)
     edit.finish()
     for number in touched:
-        touch = turn.touches.get(number, merge_rows.TouchRecord(state.index))
-        state.put(keys.touch(number, one.stamp), merge_rows.TOUCH.encode(touch))
+        state.put(keys.touch(number, one.stamp), merge_rows.TOUCH.encode(touches[number]))
     state.put(keys.change(one.stamp), merge_rows.CHANGE.encode(record))
     return touched
 
@@ -229,7 +205,7 @@ def _take_back(state: State, stamp: Stamp, freed: Counter[SegmentId], ours: dict
     edit = files.ExtentEdit(state)
     if record.source is not None:
         edit.release(record.source)
-    for key, old in record.before:
+    for key, old in entangling.step_out(state, stamp, record).items():
         _restore(state, edit, key, old, ours)
     edit.finish()
     state.undo = None

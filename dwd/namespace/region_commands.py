@@ -69,6 +69,10 @@ class SettleChanges(msgspec.Struct, frozen=True, array_like=True, tag=49):
     """Forget some of the changes of active-active realms that all regions have seen: the value says how many."""
 
 
+class MergeByName(msgspec.Struct, frozen=True, array_like=True, tag=50):
+    """From here on a late change takes back those of its own names, and not all of its directory: rows differ by it."""
+
+
 class SettleConflict(msgspec.Struct, frozen=True, array_like=True, tag=41):
     """Somebody has looked at a conflict, and both files are to stay."""
 
@@ -150,4 +154,6 @@ class SpendToken(msgspec.Struct, frozen=True, array_like=True, tag=39):
 
 
 # No region decides these alone.
-OfAgreement: TypeAlias = Promise | CastVote | EndVoting | GiveWay | Confirm | SettleChanges | SettleConflict
+OfAgreement: TypeAlias = (
+    Promise | CastVote | EndVoting | GiveWay | Confirm | SettleChanges | MergeByName | SettleConflict
+)

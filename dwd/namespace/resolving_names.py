@@ -148,7 +148,8 @@ class Naming(Effects):
 
     def _has_news(self, inode: Inode) -> bool:
         if inode.is_directory:
-            return inode.size > 0 or self._unseen(inode.number, Touch.FILLED)
+            numbers = (inode.number, keys.share_of(inode.number))
+            return inode.size > 0 or any(self._unseen(number, Touch.FILLED) for number in numbers)
         news = Touch.CONTENT | Touch.UNNAMED  # another name that it had is gone: this was not meant to be the last
         had_others = self._change.meant.count(inode.number) > 1  # two of its names may have become one
         if inode.links > 1 or not (had_others or self._unseen(inode.number, news)):

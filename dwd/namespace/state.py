@@ -113,10 +113,7 @@ class State:
 
     def inode(self, number: InodeNumber) -> Inode:
         """The inode. Raises NamespaceRefusal(ENOENT)."""
-        found = self.find_inode(number)
-        if found is None:
-            raise NamespaceRefusal(errno.ENOENT)
-        return found
+        return records.INODE.decode(self.inode_row(number))
 
     def inode_row(self, number: InodeNumber) -> bytes:
         """The same, as the store has it. Raises NamespaceRefusal(ENOENT)."""
@@ -147,6 +144,8 @@ class State:
 
     def find_entry(self, parent: InodeNumber, name: bytes) -> EntryRecord | None:
         """Where a name leads, or None."""
+        if self.undo is not None:
+            self.undo.names.add((parent, name))
         raw = self.store.get(self._entry_key(parent, name))
         return None if raw is None else records.ENTRY.decode(raw)
 

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from dwd.model.ids import SegmentId
+from dwd.model.ids import InodeNumber, SegmentId
 from dwd.namespace.store import Store
 
 _TAKEN_BACK: Final = b"IDXEOPnaxl"  # tables; what is counted (V, S, B) is counted back, what is ours alone stays
@@ -21,6 +21,8 @@ class Undo:
 
     freed: Counter[SegmentId]  # bytes that are no longer pointed at, less those that are again
     before: dict[bytes, bytes | None] = attrs.field(factory=dict)
+    names: set[tuple[InodeNumber, bytes]] = attrs.field(factory=set)  # that were looked for, each with its directory
+    passed: set[InodeNumber] = attrs.field(factory=set)  # of which it was asked whether they are one with another
 
     def note(self, store: Store, key: bytes) -> None:
         """A row is about to change."""

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from dwd.model.checks import InvariantViolated
 from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
-from dwd.namespace import merging, resolving
+from dwd.namespace import entangling, merging, resolving
 from dwd.namespace.commands import MakeNode, Operation, RemoveDirectory, Rename, SetPolicy, Unlink
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import lookup
@@ -199,7 +199,7 @@ def _all_seen(*_: object) -> bool:
     ("where", "name", "bug"),
     [
         (merging, "_keep_ours", _nothing),  # what a region says for itself is lost
-        (merging, "_entangled", lambda *_: set()),  # what comes late goes behind all
+        (entangling, "entangled", lambda *_: set()),  # what comes late goes behind all
         (resolving.Turn, "_saw", _all_seen),  # nobody is ever taken by surprise
         (resolving.Turn, "_has_news", _nothing),  # what is removed takes along what was written to it
         (resolving.Turn, "_keep_beside", lambda *_: 0),  # what lost is not kept

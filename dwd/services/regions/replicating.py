@@ -11,10 +11,10 @@ import trio
 from dwd.geo.lagging import Arrivals, Staleness
 from dwd.model.errors import DwError, NothingToDo
 from dwd.model.region import RegionId, RegionStanding
-from dwd.namespace import merging, region_rows
+from dwd.namespace import merge_rows, merging, region_rows
 from dwd.namespace.records import RegionRecord
-from dwd.namespace.region_commands import Confirm, SettleChanges
-from dwd.namespace.sessions import WITH_SETTLING, all_nodes_are
+from dwd.namespace.region_commands import Confirm, MergeByName, SettleChanges
+from dwd.namespace.sessions import WITH_MERGING_BY_NAME, WITH_SETTLING, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
@@ -85,6 +85,7 @@ class Replicating:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._confirm)
                 nursery.start_soon(self._settle)
+                nursery.start_soon(self._merge_by_name)
                 while True:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
@@ -105,6 +106,15 @@ class Replicating:
             if merging.owes_word(self._metadata.state):
                 with suppress(DwError):
                     await self._metadata.perform(Confirm())
+
+    async def _merge_by_name(self) -> None:
+        """As soon as there is an active-active realm and all nodes can: an older one would write other rows."""
+        state = self._metadata.state
+        while not merge_rows.is_by_name(state):
+            await next_beat(_CONFIRM_S)
+            if merging.has_merging(state) and all_nodes_are(state, WITH_MERGING_BY_NAME):
+                with suppress(DwError):
+                    await self._metadata.perform(MergeByName())
 
     async def _settle(self) -> None:
         """A word of another region lets only so many changes be forgotten: after a backlog, more are settled."""

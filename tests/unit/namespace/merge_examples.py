@@ -7,7 +7,7 @@ from dwd.model.region import ConflictKind, RegionId, Stamp
 from dwd.model.segment import Extent
 from dwd.namespace import merge_rows, records
 from dwd.namespace.commands import Unlink
-from dwd.namespace.merge_rows import ChangeRecord, ConflictRecord, HeardRecord, LostRecord, TouchRecord
+from dwd.namespace.merge_rows import ChangeRecord, ConflictRecord, HeardRecord, LostRecord, SharingRecord, TouchRecord
 from dwd.namespace.records import MergedRecord, NameRecord
 
 FILE, PARENT, LARGE = InodeNumber(2), InodeNumber(1), InodeNumber(1 << 47)
@@ -30,5 +30,6 @@ EXAMPLES: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "W": (TouchRecord(LogIndex(9), 5, 1, PARENT, b"a", LARGE), merge_rows.TOUCH),  # type: ignore[dict-item]
     "h": (HEARD, merge_rows.HEARD),  # type: ignore[dict-item]
     "l": (LostRecord(LogIndex(9), 1), merge_rows.LOST),  # type: ignore[dict-item]
+    "m": (SharingRecord(LogIndex(9)), merge_rows.SHARING),  # type: ignore[dict-item]
     "x": (CONFLICT, merge_rows.CONFLICT),  # type: ignore[dict-item]
 }

@@ -28,7 +28,7 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.outcomes import Done, Outcome
 from dwd.namespace.queries import extents_within, list_directory, list_xattrs
-from dwd.namespace.region_commands import Confirm, EnterRegions, FoundRegions, PutRealm, PutRegion
+from dwd.namespace.region_commands import Confirm, EnterRegions, FoundRegions, MergeByName, PutRealm, PutRegion
 from dwd.namespace.repacking import plan_inline
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
@@ -76,6 +76,7 @@ class Site:
             self.do(realm, 0)
         else:
             self.do(EnterRegions(GROUP, self.number, SEED, regions, (realm,)), 0)
+        self.do(MergeByName(), 0)
         self.begun = LogIndex(self.index)
 
     def outcome(self, operation: Operation, now: int) -> Outcome:

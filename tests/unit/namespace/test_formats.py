@@ -92,6 +92,7 @@ from dwd.namespace.region_commands import (
     FoundRegions,
     GiveWay,
     LimitRegion,
+    MergeByName,
     Promise,
     PutRealm,
     PutRegion,
@@ -204,6 +205,7 @@ OPERATIONS: list[Operation] = [
     LimitRegion(RegionId(2), 1 << 20, 480, 1080),
     GiveWay(RealmId(17), 4, RegionId(2)),
     SettleChanges(),
+    MergeByName(),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
@@ -333,7 +335,7 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden = pinned("commands_v1.13.txt")
+    golden = pinned("commands_v1.14.txt")
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:
@@ -353,7 +355,7 @@ def test_outcomes_have_not_changed() -> None:
 
 def test_records_have_not_changed() -> None:
     """Every value of every table can be read for ever."""
-    golden = pinned("records_v1.8.txt")
+    golden = pinned("records_v1.9.txt")
     assert golden.keys() == RECORDS.keys()
     for name, (record, layout) in RECORDS.items():
         assert layout.encode(record) == golden[name]

@@ -39,6 +39,9 @@ def test_layout_is_pinned() -> None:
     assert keys.realm(RealmId(NUMBER)) == b"H" + RAW
     assert keys.outbox(LogIndex(NUMBER)) == b"F" + RAW
     assert keys.witnessed(RegionId(NUMBER), LogIndex(5)) == b"w" + RAW + b"\0\0\0\0\0\0\0\x05"
+    assert keys.BY_NAME == b"m"
+    assert keys.share_of(inode) == (1 << 63) + NUMBER
+    assert keys.name_in(inode, b"n", 7) == (3 << 62) + keys.name_hash(b"I" + RAW + b"n", 7)
     assert keys.session(session) == b"M" + b"s" * 16
     assert keys.outcome(session, RequestNumber(258)) == b"Q" + b"s" * 16 + b"\0\0\0\0\0\0\1\2"
 

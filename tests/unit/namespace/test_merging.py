@@ -86,10 +86,10 @@ def test_a_change_that_may_be_taken_back_keeps_what_it_had_not_seen() -> None:
     us.do(Confirm(), NOON + 51)
     for other in (us, asia):
         eu.fetch(other, NOON + 52)
-    make(asia, b"between", NOON + 30)
+    asia.do(SetAttributes(FIRST, mode=0o600), NOON + 30)
     exchange(three, NOON + 60)
     for site in three:
-        assert names(site) == {b"f": b"us", EU: b"eu", b"between": b""}
+        assert names(site) == {b"f": b"us", EU: b"eu"}
 
 
 @pytest.mark.parametrize(

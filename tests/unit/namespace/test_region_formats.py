@@ -47,9 +47,11 @@ def test_what_differs_from_before() -> None:
     assert differing("commands_v1.10.txt", "commands_v1.11.txt") == {"Transfer"}
     assert differing("commands_v1.11.txt", "commands_v1.12.txt") == {"GiveWay"}
     assert differing("commands_v1.12.txt", "commands_v1.13.txt") == {"SettleChanges"}
+    assert differing("commands_v1.13.txt", "commands_v1.14.txt") == {"MergeByName"}
     assert {
         name for name in differing("records_v1.4.txt", "records_v1.5.txt") if name in pinned("records_v1.4.txt")
     } == {*("V", "V-levels", "I", "I-protected", "I-level")}
     assert differing("records_v1.5.txt", "records_v1.6.txt") == {"w", "H", "R", "R-limited"}
     assert differing("records_v1.6.txt", "records_v1.7.txt") == {"R", "R-limited"}
     assert differing("records_v1.7.txt", "records_v1.8.txt") == {"j", "P-former"}
+    assert differing("records_v1.8.txt", "records_v1.9.txt") == {"m"}

@@ -11,9 +11,9 @@ from trio.testing import MockClock
 from dwd.geo.pulling import ASKS_BEHIND
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode
 from dwd.model.units import MIB
-from dwd.namespace import keys, merging, outbox, region_rows
+from dwd.namespace import keys, merge_rows, merging, outbox, region_rows
 from dwd.namespace.realms import shown
-from dwd.services.regions import region_feeding
+from dwd.services.regions import region_feeding, replicating
 from tests.unit.namespace.sites import cursor, enter, found
 from tests.unit.services.regions.region_world import Region, World, pulling, running
 
@@ -76,4 +76,19 @@ async def test_all_is_forgotten_in_the_end(monkeypatch: pytest.MonkeyPatch, auto
             nursery.start_soon(one.replicating().run)
         await trio.sleep(5)
         assert [list(one.site.store.range(*keys.table(b"L"))) for one in both] == [[], []]
+        nursery.cancel_scope.cancel()
+
+
+async def test_changes_share_directories_when_all_nodes_can(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    """An older node would stop at the command."""
+    async with behind(RealmMode.ACTIVE_ACTIVE) as (_, home, _), trio.open_nursery() as nursery:
+        nursery.start_soon(home.replicating().run)
+        with monkeypatch.context() as patch:
+            patch.setattr(replicating, "all_nodes_are", lambda _, labels: "daemon 3" in labels)
+            await trio.sleep(3)
+            assert not merge_rows.is_by_name(home.site.state)
+        await trio.sleep(2)
+        assert merge_rows.is_by_name(home.site.state)
         nursery.cancel_scope.cancel()

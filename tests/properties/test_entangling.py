@@ -1,0 +1,160 @@
+"""Changes that share a directory are not taken back for each other: that comes to the same, and takes linear work.
+
+DWFS_HISTORIES=20000 compares a third of so many histories of each kind. DWFS_FILES=20000 fills with so many files.
+"""
+
+import os
+import random
+import stat
+import struct
+from collections.abc import Callable, Iterator
+from itertools import permutations
+
+import pytest
+
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.namespace import acl, entangling, keys, merge_rows
+from dwd.namespace.commands import MakeNode, Operation, RemoveXattr, Rename, SetAttributes, SetXattr, Unlink
+from dwd.namespace.store import Store
+from dwd.namespace.store_memory import MemoryStore
+from tests.unit.namespace.merging_histories import Choose, History, RoughHistory
+from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
+
+HISTORIES = int(os.environ.get("DWFS_HISTORIES", "30")) // 3
+FILES = int(os.environ.get("DWFS_FILES", "160"))
+_NOBODY = 0xFFFFFFFF
+_DEFAULT_ACL = struct.pack("<I" + "HHI" * 3, 2, 1, 7, _NOBODY, 4, 0, _NOBODY, 0x20, 0, _NOBODY)
+
+
+class Sparse(History):
+    """Most changes are of names that nobody else has, or of the directories themselves; and they are heard late."""
+
+    def _operation(self, site: Site, entries: list[tuple[InodeNumber, bytes, InodeNumber, bool]]) -> Operation:
+        choose = self.choose
+        directories = [ROOT, *(number for _, _, number, is_directory in entries if is_directory)]
+        into, kind = directories[choose(min(3, len(directories)))], choose(10)
+        if kind < 3:
+            return MakeNode(into, b"%d" % choose(12), site.next_number(), (FILE, DIRECTORY)[choose(2)], 0, 0)
+        if kind == 3:
+            return SetAttributes(into, mtime=(None, self.now - 7)[choose(2)], atime=(None, self.now)[choose(2)])
+        if kind == 4:
+            return SetAttributes(into, mode=(0o755, 0o700, stat.S_ISGID | 0o755)[choose(3)], gid=choose(2))
+        if kind == 5:
+            name = (b"user.a", acl.DEFAULT)[choose(2)]
+            return SetXattr(into, name, _DEFAULT_ACL) if choose(3) else RemoveXattr(into, name)
+        return super()._operation(site, entries)
+
+    def step(self) -> None:
+        """No two at one time: whose time a directory has is to be seen."""
+        self.now += 1
+        super().step()
+
+
+def _shown(kind: Callable[[Choose], History], seed: int, by_name_from: int) -> Iterator[object]:
+    """What each region shows after each step, if it takes back all of a directory until one of them."""
+    history = kind(random.Random(seed).randrange)
+    for step in range(40):
+        for site in history.sites:
+            site.state.store.delete(keys.BY_NAME)
+            if step >= by_name_from:
+                merge_rows.begin_by_name(site.state)
+        history.step()
+        yield [(site.tree(), site.kept()) for site in history.sites]
+    history.finish()
+    yield history.sites[0].tree()
+
+
+def _compare(kind: Callable[[Choose], History], seeds: int) -> None:
+    for seed in range(seeds):
+        plain, by_name = list(_shown(kind, seed, 40)), list(_shown(kind, seed, (0, 0, 15)[seed % 3]))
+        assert by_name == plain, f"seed {seed}"
+
+
+@pytest.mark.parametrize("kind", [History, RoughHistory, Sparse])
+def test_it_shows_what_taking_back_all_shows(kind: Callable[[Choose], History]) -> None:
+    """After every step; also where it begins while changes are remembered as an older version has them."""
+    _compare(kind, HISTORIES)
+
+
+@pytest.mark.parametrize(
+    ("name", "bug"),
+    [
+        ("_hand_on", lambda *_: {}),  # a directory has the time of who came last
+        ("_counted_back", lambda _, directory, __: directory),  # names that are taken back still count
+        ("_inherited_group", lambda _: None),  # what is made does not follow a setgid that comes late
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_bugs_are_found(monkeypatch: pytest.MonkeyPatch, name: str, bug: Callable[..., object]) -> None:
+    """Each of these, put in by hand, breaks one of the first histories."""
+    monkeypatch.setattr(entangling, name, bug)
+    with pytest.raises(AssertionError):
+        _compare(Sparse, 10)
+
+
+class Counting(MemoryStore):
+    """How many rows were read and written."""
+
+    def __init__(self, store: Store) -> None:
+        super().__init__()
+        for key, value in store.range(b"", b"\xff"):
+            super().put(key, value)
+        self.rows = 0
+
+    def get(self, key: bytes) -> bytes | None:
+        """One."""
+        self.rows += 1
+        return super().get(key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """One."""
+        self.rows += 1
+        super().put(key, value)
+
+    def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
+        """One."""
+        self.rows += 1
+        return super().last(start, end)
+
+    def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
+        """Each that is taken; but of table L, where a bounded number are looked at for what is settled."""
+        for row in super().range(start, end, limit):
+            self.rows += start[:1] != b"L"
+            yield row
+
+
+def _fill(site: Site, directory: InodeNumber, files: int, begins: int) -> None:
+    """As rsync does it; one name is given by the other region, too."""
+    for count in range(files):
+        now, name = begins + 2 * count, b"%d of %d" % (count, site.number)
+        site.do(write(make(site, b"." + name, now, parent=directory), 0, name, inline=True), now)
+        site.do(Rename(directory, b"." + name, directory, b"both" if count == files // 2 else name), now)
+        if count % 10 == 9:
+            site.do(Unlink(directory, name), now)
+    site.do(SetAttributes(directory, mode=0o750, mtime=begins), begins + 2 * files)
+
+
+def _meeting(files: int, later_by: int) -> list[int]:
+    """Rows that each command reads and writes, when two regions meet that have filled one directory."""
+    both = sites(2)
+    directory = make(both[0], b"d", 1, DIRECTORY)
+    exchange(both, 2)
+    _fill(both[0], directory, files, 10)
+    _fill(both[1], directory, files, 11 + later_by)
+    work = []
+    for site, other in permutations(both):
+        site.state.store = store = Counting(site.state.store)
+        while site.fetch(other, 10 * files, 64):
+            work.append(store.rows)
+            store.rows = 0
+    assert both[0].tree() == both[1].tree()
+    assert both[0].state.inode(directory).size == 2 * (files - files // 10)
+    return work
+
+
+@pytest.mark.parametrize("is_after", [False, True], ids=["at one time", "one after the other"])
+def test_work_grows_with_the_sum(*, is_after: bool) -> None:
+    """Four times as many files take four times as much, and no command takes more for it."""
+    few, many = (_meeting(files, 3 * files * is_after) for files in (FILES // 4, FILES))
+    assert sum(many) < 4.2 * sum(few)
+    assert max(many) < 1.2 * max(few)
