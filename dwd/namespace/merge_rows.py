@@ -131,6 +131,14 @@ def touches(state: State, number: InodeNumber) -> list[tuple[Stamp, TouchRecord]
     return [(keys.stamp_of(key), TOUCH.decode(raw)) for key, raw in rows]
 
 
+def touches_back(state: State, number: InodeNumber) -> Iterator[tuple[Stamp, TouchRecord]]:
+    """The same from the last one on, for who needs only a few."""
+    start, end = keys.rows_of(b"W", number)
+    while (row := state.store.last(start, end)) is not None:
+        end = row[0]
+        yield keys.stamp_of(end), TOUCH.decode(row[1])
+
+
 def is_unsettled(state: State, number: InodeNumber) -> bool:
     """Whether a change of an inode may still be taken back: then it is not forgotten."""
     return any(any(state.store.range(*keys.rows_of(b"W", one), 1)) for one in (number, keys.share_of(number)))

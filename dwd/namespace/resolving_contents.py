@@ -1,6 +1,7 @@
 """Contents that two regions wrote without knowing of each other: each is kept whole, and none is mixed with another."""
 
 from collections.abc import Iterable
+from itertools import takewhile
 
 from msgspec.structs import replace
 
@@ -69,9 +70,8 @@ class Writing(Naming):
                 return
             self._attach(inode, *self._last_place(inode))
             self._conflict(ConflictKind.REMOVAL, number, self._change.stamp.region, NOBODY)
-        written = [(stamp, touch) for stamp, touch in touches(state, number) if touch.what & Touch.CONTENT]
-        known = next((n for n in range(len(written), 0, -1) if self._saw(written[n - 1][0])), 0)
-        unseen = written[known:]
+        written = (one for one in merge_rows.touches_back(state, number) if one[1].what & Touch.CONTENT)
+        unseen = list(takewhile(lambda one: not self._saw(one[0]), written))[::-1]
         if not unseen:
             return
         stamp, last = unseen[-1]

@@ -158,3 +158,20 @@ def test_work_grows_with_the_sum(*, is_after: bool) -> None:
     few, many = (_meeting(files, 3 * files * is_after) for files in (FILES // 4, FILES))
     assert sum(many) < 4.2 * sum(few)
     assert max(many) < 1.2 * max(few)
+
+
+def _following(writes: int) -> int:
+    """Rows that it takes to have so many writes to one file, while a third region is away and nothing is settled."""
+    one, two, _ = sites(3)
+    number = make(one, b"log", 1)
+    for at in range(writes):
+        one.do(write(number, at, b"x"), 2)
+    two.state.store = store = Counting(two.state.store)
+    two.fetch(one, 3)
+    assert two.read(number) == b"x" * writes
+    return store.rows
+
+
+def test_a_write_does_not_look_at_all_before_it() -> None:
+    """Only at those that its region had not seen."""
+    assert _following(80) < 4.2 * _following(20)
