@@ -16,7 +16,7 @@ from dwd.model.errors import RegionRefused
 from dwd.model.region import LagTarget, RegionId, RegionStanding
 from dwd.model.schedule import rate_at, shown
 from dwd.model.units import NS_PER_S
-from dwd.namespace import comparing, outbox, region_rows
+from dwd.namespace import comparing, merging, outbox, region_rows
 from dwd.namespace.records import RegionRecord
 from dwd.ports import WallClock
 from dwd.services.regions.region_feeding import lacking
@@ -74,6 +74,16 @@ class RegionLag:
                 text = f"{row.lag_commands} changes have not crossed to or from region {row.name} yet"
                 times = f"the oldest for {row.lag_seconds:.0f} s; the target is {self.target.seconds:g} s"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}, {times}")
+            elif row.lag_commands and (ahead_s := self._ahead_s()):
+                text = f"region {row.name} takes no change of this one, whose stamps are {ahead_s:.0f} s ahead"
+                advice = "a clock here was wrong; if that is too long to wait, this region has to join anew"
+                yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}: {advice}")
+
+    def _ahead_s(self) -> float:
+        """Of our stamps, if others refuse them. Changes from the future have no age, so no lag tells of them."""
+        state = self.regions.metadata.state
+        ahead = state.volume.clock - self.clock.now_ns()
+        return ahead / NS_PER_S if ahead > merging.AHEAD_NS_MAX and merging.has_merging(state) else 0.0
 
     def _unmended(self, row: RegionRow) -> str:
         last = self.replicating.progress[RegionId(row.id)].compared

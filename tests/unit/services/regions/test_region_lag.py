@@ -5,9 +5,11 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from dwd.model.ids import SessionId
 from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode
 from dwd.model.units import NS_PER_S
 from dwd.namespace import merging, region_rows
+from dwd.namespace.commands import OpenSession
 from dwd.namespace.realms import shown
 from dwd.services.regions.region_lag import RegionLag
 from dwd.wire import health
@@ -38,6 +40,32 @@ async def test_a_clock_that_is_far_ahead_is_alarmed(
         await trio.sleep(3)
         assert two.find(b"early") is not None
         assert {row.state for row in lag.rows()} == {"active"}
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_region_is_told_that_its_stamps_are_from_next_year(autojump_clock: MockClock) -> None:
+    """Any command under a wrong clock is enough, and setting that right does not help: stamps never go back."""
+    one = found()
+    two = enter("two", [one])
+    one.do(replace(shown(region_rows.realms(one.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
+    async with running(one, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
+        replicating = {site: world.regions[site.region].replicating() for site in (one, two)}
+        here, there = (
+            RegionLag(regions_of(site), its, TrioClock(), lambda: True, tuple, {}, LagTarget())
+            for site, its in replicating.items()
+        )
+        for its in replicating.values():
+            nursery.start_soon(its.run)
+        await trio.sleep(3)
+        assert not list(here.symptoms())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("tests.unit.namespace.volume.STEP_NS", 365 * 86_400 * NS_PER_S // len(one.log))
+            one.do(OpenSession(SessionId(b"s" * 16), "a mount"))
+        one.make(b"when the clock was right again")
+        await trio.sleep(20)
+        assert two.find(b"when the clock was right again") is None
+        assert [(one.code, "ahead" in one.text) for one in there.symptoms()] == [(health.REGION_AWAY, True)]
+        assert [(one.code, "join anew" in one.text) for one in here.symptoms()] == [(health.REGION_LAGS, True)]
         nursery.cancel_scope.cancel()
 
 
