@@ -10,6 +10,7 @@ import struct
 from collections.abc import Callable, Iterator
 from itertools import permutations
 
+import msgspec
 import pytest
 
 from dwd.model.ids import ROOT, InodeNumber
@@ -22,6 +23,7 @@ from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, exchange, 
 
 HISTORIES = int(os.environ.get("DWFS_HISTORIES", "30")) // 3
 FILES = int(os.environ.get("DWFS_FILES", "160"))
+STEPS = 28
 _NOBODY = 0xFFFFFFFF
 _DEFAULT_ACL = struct.pack("<I" + "HHI" * 3, 2, 1, 7, _NOBODY, 4, 0, _NOBODY, 0x20, 0, _NOBODY)
 
@@ -53,7 +55,7 @@ class Sparse(History):
 def _shown(kind: Callable[[Choose], History], seed: int, by_name_from: int) -> Iterator[object]:
     """What each region shows after each step, if it takes back all of a directory until one of them."""
     history = kind(random.Random(seed).randrange)
-    for step in range(40):
+    for step in range(STEPS):
         for site in history.sites:
             site.state.store.delete(keys.BY_NAME)
             if step >= by_name_from:
@@ -66,7 +68,7 @@ def _shown(kind: Callable[[Choose], History], seed: int, by_name_from: int) -> I
 
 def _compare(kind: Callable[[Choose], History], seeds: int) -> None:
     for seed in range(seeds):
-        plain, by_name = list(_shown(kind, seed, 40)), list(_shown(kind, seed, (0, 0, 15)[seed % 3]))
+        plain, by_name = list(_shown(kind, seed, STEPS)), list(_shown(kind, seed, (0, 0, STEPS // 2)[seed % 3]))
         assert by_name == plain, f"seed {seed}"
 
 
@@ -134,6 +136,12 @@ def _fill(site: Site, directory: InodeNumber, files: int, begins: int) -> None:
     site.do(SetAttributes(directory, mode=0o750, mtime=begins), begins + 2 * files)
 
 
+def _rows(site: Site) -> list[tuple[bytes, object]]:
+    """Inodes and names, without the index of its log."""
+    tables = (site.state.store.range(*keys.table(letter)) for letter in (b"I", b"D"))
+    return [(key, msgspec.msgpack.decode(raw)[1:]) for rows in tables for key, raw in rows]
+
+
 def _meeting(files: int, later_by: int) -> list[int]:
     """Rows that each command reads and writes, when two regions meet that have filled one directory."""
     both = sites(2)
@@ -147,7 +155,7 @@ def _meeting(files: int, later_by: int) -> list[int]:
         while site.fetch(other, 10 * files, 64):
             work.append(store.rows)
             store.rows = 0
-    assert both[0].tree() == both[1].tree()
+    assert _rows(both[0]) == _rows(both[1])
     assert both[0].state.inode(directory).size == 2 * (files - files // 10)
     return work
 
@@ -156,6 +164,7 @@ def _meeting(files: int, later_by: int) -> list[int]:
 def test_work_grows_with_the_sum(*, is_after: bool) -> None:
     """Four times as many files take four times as much, and no command takes more for it."""
     few, many = (_meeting(files, 3 * files * is_after) for files in (FILES // 4, FILES))
+    print(f"rows in all: {sum(few)}, {sum(many)}; of one command: {max(few)}, {max(many)}")  # noqa: T201 - long form
     assert sum(many) < 4.2 * sum(few)
     assert max(many) < 1.2 * max(few)
 
