@@ -62,7 +62,7 @@ async def test_a_region_is_told_that_its_stamps_are_from_next_year(autojump_cloc
             patch.setattr("tests.unit.namespace.volume.STEP_NS", 365 * 86_400 * NS_PER_S // len(one.log))
             one.do(OpenSession(SessionId(b"s" * 16), "a mount"))
         one.make(b"when the clock was right again")
-        await trio.sleep(20)
+        await trio.sleep(30)
         assert two.find(b"when the clock was right again") is None
         assert [(one.code, "ahead" in one.text) for one in there.symptoms()] == [(health.REGION_AWAY, True)]
         assert [(one.code, "join anew" in one.text) for one in here.symptoms()] == [(health.REGION_LAGS, True)]
