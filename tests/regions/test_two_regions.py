@@ -66,7 +66,7 @@ def test_a_tree_is_there(two: tuple[Site, Site]) -> None:
 
 
 def test_what_cannot_join(sites: Callable[[str], Site], two: tuple[Site, Site]) -> None:
-    """A used token, one for a node, one of our own; a volume with files, a region of another group."""
+    """A used token, one for a node, one of our own; a volume with files, a region of another group; who can leave."""
     home, away = two
     used = home.region_token()
     third = sites("third")
@@ -82,6 +82,21 @@ def test_what_cannot_join(sites: Callable[[str], Site], two: tuple[Site, Site]) 
     assert fourth.refusal("region add", "--token", fourth.region_token()) == "bad-token"  # and it is a group now
     assert fourth.refusal("region add", "--token", home.region_token()) == "region-refused"
     wait_until(lambda: away.rows().keys() == {"home", "away", "third"}, "all know of the third", 10)
+    _sync_and_remove(home, away, third)
+
+
+def _sync_and_remove(home: Site, away: Site, third: Site) -> None:
+    """A whole sync may be asked for. A home cannot be removed; a region that is lost can, by force, and for all."""
+    wait_until(lambda: away.rows()["home"].state == "active", "it follows", 30)
+    syncs = away.log.count("all of region 1 is here")
+    away.ask("region sync", "home")
+    wait_until(lambda: away.log.count("all of region 1 is here") > syncs, "it has had a whole sync", 30)
+    assert away.refusal("region remove", "home") == "region-refused"
+    third.kill()
+    wait_until(lambda: home.rows()["third"].problem, "it is missed", 30)
+    assert home.refusal("region remove", "third") == "region-refused"
+    home.ask("region remove", "third", "--force", "--yes")
+    wait_until(lambda: away.rows().keys() == {"home", "away"}, "all know that it is gone", 30)
 
 
 def test_whatever_is_cut_or_killed_nothing_is_lost(two: tuple[Site, Site]) -> None:

@@ -297,6 +297,15 @@ async def test_an_older_region_is_answered_when_all_is_even(autojump_clock: Mock
         assert [realm for realm, _ in answer.digests] == [ROOT_REALM]
 
 
+async def test_it_is_compared_each_hour(autojump_clock: MockClock) -> None:
+    """Though nothing has happened."""
+    home, away, _ = divergence.two_alike()
+    pair = _Pair(home.state, away.state)
+    for seconds, comparisons in ((3500, 1), (200, 2)):
+        await pair.run(seconds)
+        assert pair.asked.count(BeginComparing()) == comparisons
+
+
 async def test_comparisons_rest_though_the_link_comes_and_goes(autojump_clock: MockClock) -> None:
     """Each reads all rows in both regions. Only the one behind a sync does not wait."""
     home, away, _ = divergence.two_alike()
