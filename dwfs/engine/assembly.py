@@ -22,7 +22,7 @@ from dwfs.engine.leasing import Leasing
 from dwfs.engine.listener import Listener
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.reading_ahead import ReadingAhead
+from dwfs.engine.reading import Reading
 from dwfs.handles import Handles
 from dwfs.patience import Patience
 
@@ -85,7 +85,7 @@ def assemble(
         dirty=dirty,
         flusher=flusher,
         feeder=feeder,
-        reading_ahead=ReadingAhead(client, inodes, patience),
+        reading=Reading(**common, blocks=flusher.blocks, feeder=feeder, patience=patience),
         orphans=orphans,
         references=references,
         handles=handles,

@@ -19,7 +19,6 @@ from dwd.model.inode import Inode, without_privileges
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.namespace.commands import RemoveXattr, SetAttributes
 from dwd.wire.messages import GetXattr
-from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
 from dwfs.cache.references import References
@@ -30,11 +29,10 @@ from dwfs.engine.feeding import Feeder
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.reading_ahead import ReadingAhead
+from dwfs.engine.reading import Reading
 from dwfs.engine.stamping import stamp
 from dwfs.handles import FileHandle, Handles
 from dwfs.kernel import drop_attributes
-from dwfs.metering import BLOCKS
 
 _PRIVILEGES: Final = stat.S_ISUID | stat.S_ISGID
 CAPABILITIES: Final = b"security.capability"
@@ -53,7 +51,7 @@ class Files:
         dirty: Dirty,
         flusher: Flusher,
         feeder: Feeder,
-        reading_ahead: ReadingAhead,
+        reading: Reading,
         orphans: Orphans,
         references: References,
         handles: Handles,
@@ -65,11 +63,10 @@ class Files:
         self._dirty = dirty
         self._flusher = flusher
         self._feeder = feeder
-        self._reading_ahead = reading_ahead
+        self._reading = reading
         self._orphans = orphans
         self._references = references
         self._handles = handles
-        self._blocks = flusher.blocks
         self._late_atime = options.atime and not options.read_only
         self._strict_atime = self._late_atime and options.strict_atime
 
@@ -88,6 +85,8 @@ class Files:
         fh = self.opened(number, flags, opener)
         if flags & os.O_ACCMODE != os.O_RDONLY:
             await self._feeder.settle(number)
+        elif (file := self._dirty.get(number)) is None or not file.bytes:
+            self._reading.opened(fh, number)
         return fh
 
     def opened(self, number: InodeNumber, flags: int, opener: int = 0) -> int:
@@ -170,7 +169,7 @@ class Files:
     def release(self, fh: int) -> None:
         """The last descriptor of a handle is gone."""
         handle = self._handles.close_file(fh)
-        self._reading_ahead.drop(fh)
+        self._reading.closed(fh)
         self._orphans.closed(handle.number)
 
     async def mode_without_privileges(self, number: InodeNumber) -> int | None:
@@ -241,33 +240,13 @@ class Files:
             return b""
         stored = min(end, inode.size) if inode.allocated else 0  # with nothing allocated, all of it is a hole
         if file is None:
-            return await self._read_stored(fh, inode, offset, end - offset) if stored else bytes(end - offset)
+            return await self._reading.read(fh, inode, offset, end - offset) if stored else bytes(end - offset)
         target = bytearray(end - offset)
         if stored > offset and not file.covers(offset, end):
             base = await self._client.read(inode.number, offset, stored - offset)
             target[: len(base)] = base
         file.overlay(target, offset)
         return target
-
-    async def _read_stored(self, fh: int, inode: Inode, offset: int, length: int) -> bytes | bytearray | memoryview:
-        """Bytes that the daemon has, of a file with nothing dirty; around a small read, what will be asked for next."""
-        if not self._coherence.trusts(inode.number):
-            self._reading_ahead.drop(fh)
-            return await self._client.read(inode.number, offset, length)
-        index = offset // BLOCK_BYTES
-        start = index * BLOCK_BYTES
-        if length > SMALL_BYTES_MAX or offset + length > start + BLOCK_BYTES:
-            early = await self._reading_ahead.read(fh, inode, offset, length)
-            return await self._client.read(inode.number, offset, length) if early is None else early
-        block = self._blocks.get(inode.number, index, inode.changed)
-        if block is not None:
-            BLOCKS.hits += 1
-        else:
-            BLOCKS.misses += 1
-            block = bytes(await self._client.read(inode.number, start, min(BLOCK_BYTES, inode.size - start)))
-            self._blocks.put(inode.number, index, inode.changed, block)
-            self._feeder.missed(inode)
-        return block[offset - start : offset - start + length]
 
     def _note_atime(self, inode: Inode) -> None:
         shown, now = self._inodes.shown(inode), stamp()

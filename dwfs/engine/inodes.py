@@ -7,6 +7,7 @@ all that was known was forgotten meanwhile, a newer answer with it. So who asks 
 
 import errno
 from collections.abc import Iterable
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,6 +23,8 @@ from dwfs.cache.inodes import AHEAD, Asked, InodeCache
 from dwfs.client import Client, NamespaceOperation
 from dwfs.metering import INODES
 
+_TOLD_MAX: Final = 128  # the oldest goes; the kernel asks who may open a file right before it opens it
+
 
 class Inodes:
     """The daemon's inodes, cached while the volume is ours alone, and under leases."""
@@ -31,6 +34,7 @@ class Inodes:
         self._coherence = coherence
         self._dirty = dirty
         self.cache = InodeCache()
+        self._told: dict[InodeNumber, Inode] = {}  # the last answers to get(), cached or not
         self.forgotten = 0  # how often all was forgotten: what was kept elsewhere since before is void as well
 
     async def get(self, number: InodeNumber) -> Inode:
@@ -55,7 +59,15 @@ class Inodes:
                 continue
             self.learn((answer,), asked)
             inode = self.cache.newest(answer)
+        self._told.pop(number, None)
+        self._told[number] = inode
+        if len(self._told) > _TOLD_MAX:
+            del self._told[next(iter(self._told))]
         return inode
+
+    def last_told(self, number: InodeNumber) -> Inode | None:
+        """An inode as it was at some time: good for a guess, and never for an answer."""
+        return self.cache.get(number) or self._told.get(number)
 
     def known(self, number: InodeNumber) -> Inode | None:
         """An inode as it is stored, if nobody has to be asked."""
@@ -133,6 +145,7 @@ class Inodes:
     def forget_all(self) -> None:
         """Nothing that is known may be relied on."""
         self.cache.clear()
+        self._told.clear()
         self.cache.changes += 1  # answers to what was asked before are told from later ones
         self.forgotten += 1
 

@@ -37,6 +37,7 @@ class FakeClient(Client):
         self.told: deque[tuple[NamespaceOperation, int, Callable[[Call], None]]] = deque()  # not done yet
         self.volume = Volume()
         self.asked: list[wire.Request] = []
+        self.asked_ahead: list[wire.Read] = []  # by who did not wait for them
         self.stores: list[tuple[tuple[FileData, ...], int, bool]] = []  # files, bytes of the payload, durable
         self.available = GIB
         self.failures: deque[DwError] = deque()  # of the next stores
@@ -171,6 +172,7 @@ class FakeClient(Client):
 
     def _read_ahead(self, request: wire.Read) -> Call:
         call = Call(0, request, [], 0.0, 0.0, 0)
+        self.asked_ahead.append(request)
         if self.slow_reads is None:
             call.reply = wire.Bytes()
             call.payload = memoryview(self.volume.read(request.number, request.offset, request.length))
@@ -187,8 +189,7 @@ class FakeClient(Client):
 
     async def answer_to(self, call: Call) -> wire.Reply:
         await trio.lowlevel.checkpoint()
-        assert call.reply is not None
-        return call.reply
+        return call.result()
 
     async def _arrived(self, reply: wire.Reply) -> wire.Reply:
         await self.arriving.wait()

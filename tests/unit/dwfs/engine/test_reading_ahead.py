@@ -35,7 +35,7 @@ async def _stream(world: World, fh: int, start: int = 0, end: int = _NEXT, step:
 
 
 def _held(world: World) -> int:
-    return world.files._reading_ahead._held_bytes
+    return world.files._reading._ahead._held_bytes
 
 
 @pytest.mark.parametrize("step", [MIB, 768 * KIB])

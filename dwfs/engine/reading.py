@@ -1,0 +1,83 @@
+"""Bytes that the daemon has, of files with nothing dirty: from the nearest place that has them.
+
+That is the blocks in memory, what was asked for at the open or ahead of a stream, and then the daemon. Blocks and
+streams count only while the inode is trusted.
+"""
+
+from dwd.codec.memory import Buffer
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
+from dwfs.cache.coherence import Coherence
+from dwfs.client import Client
+from dwfs.engine.feeding import Feeder
+from dwfs.engine.inodes import Inodes
+from dwfs.engine.opening import Openings
+from dwfs.engine.reading_ahead import ReadingAhead
+from dwfs.metering import BLOCKS
+from dwfs.patience import Patience
+
+
+class Reading:
+    """Of all handles of a mount."""
+
+    def __init__(
+        self,
+        *,
+        client: Client,
+        coherence: Coherence,
+        inodes: Inodes,
+        blocks: BlockCache,
+        feeder: Feeder,
+        patience: Patience,
+    ) -> None:
+        self._client = client
+        self._coherence = coherence
+        self._inodes = inodes
+        self._blocks = blocks
+        self._feeder = feeder
+        self._openings = Openings(client, inodes)
+        self._ahead = ReadingAhead(client, inodes, patience)
+
+    def opened(self, fh: int, number: InodeNumber) -> None:
+        """A file was opened to be read: the bytes of a small one set out now."""
+        inode = self._inodes.last_told(number)
+        if inode is None or not inode.allocated or inode.size > BLOCK_BYTES:
+            return
+        if self._coherence.trusts(number) and self._blocks.get(number, 0, inode.changed) is not None:
+            return
+        self._openings.ask(fh, inode)
+
+    def closed(self, fh: int) -> None:
+        """Nothing more is read through a handle."""
+        self._openings.drop(fh)
+        self._ahead.drop(fh)
+
+    async def read(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        """Bytes within a file that is so now; around a small read, what will be asked for next."""
+        if not self._coherence.trusts(inode.number):
+            self._ahead.drop(fh)
+            return await self._fetch(fh, inode, offset, length)
+        index = offset // BLOCK_BYTES
+        start = index * BLOCK_BYTES
+        if inode.size > BLOCK_BYTES and (length > SMALL_BYTES_MAX or offset + length > start + BLOCK_BYTES):
+            return await self._fetch_stream(fh, inode, offset, length)
+        block = self._blocks.get(inode.number, index, inode.changed)
+        if block is not None:
+            BLOCKS.hits += 1
+        else:
+            BLOCKS.misses += 1
+            block = bytes(await self._fetch(fh, inode, start, min(BLOCK_BYTES, inode.size - start)))
+            self._blocks.put(inode.number, index, inode.changed, block)
+            self._feeder.missed(inode)
+        return block[offset - start : offset - start + length]
+
+    async def _fetch(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        whole = await self._openings.take(fh, inode)
+        if whole is not None:
+            return whole[offset : offset + length]
+        return await self._client.read(inode.number, offset, length)
+
+    async def _fetch_stream(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        early = await self._ahead.read(fh, inode, offset, length)
+        return await self._client.read(inode.number, offset, length) if early is None else early
