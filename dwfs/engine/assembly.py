@@ -74,11 +74,6 @@ def assemble(
     ahead = Ahead(
         **common, options=options, foresight=foresight, dirty=dirty, flusher=flusher, handles=handles, patience=patience
     )
-    directories = Directories(**common, names=names, ahead=ahead, references=references, handles=handles)
-    leasing = Leasing(
-        **common, options=options, names=names, foresight=foresight, flusher=flusher, directories=directories
-    )
-    listener.introduce(client, orphans, flusher, feeder, ahead, leasing)
     files = Files(
         **common,
         options=options,
@@ -90,6 +85,11 @@ def assemble(
         references=references,
         handles=handles,
     )
+    directories = Directories(**common, names=names, ahead=ahead, files=files, references=references, handles=handles)
+    leasing = Leasing(
+        **common, options=options, names=names, foresight=foresight, flusher=flusher, directories=directories
+    )
+    listener.introduce(client, orphans, flusher, feeder, ahead, leasing)
     namespace = Namespace(
         **common,
         options=options,

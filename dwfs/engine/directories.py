@@ -17,6 +17,7 @@ from dwfs.cache.references import References
 from dwfs.calls import Call
 from dwfs.client import Client
 from dwfs.engine.ahead import Ahead
+from dwfs.engine.files import Files
 from dwfs.engine.inodes import Inodes
 from dwfs.handles import DirectoryHandle, Handles
 from dwfs.lately import LATELY, listed
@@ -39,6 +40,7 @@ class Directories:
         inodes: Inodes,
         names: NameCache,
         ahead: Ahead,
+        files: Files,
         references: References,
         handles: Handles,
     ) -> None:
@@ -46,6 +48,7 @@ class Directories:
         self._coherence = coherence
         self._names = names
         self._ahead = ahead
+        self._files = files
         self._inodes = inodes
         self._references = references
         self._handles = handles
@@ -75,19 +78,23 @@ class Directories:
                     return
         position: int | None = cookie if cookie > DOT_DOT_COOKIE else 0
         while position is not None:
-            page = await self._page(handle, position)
-            if not self._hand_over(page, position, take):
-                return
-            position = page.end
+            position = await self._hand_over(await self._page(handle, position), position, take)
 
-    def _hand_over(self, page: DirectoryPage, position: int, take: Take) -> bool:
+    async def _hand_over(self, page: DirectoryPage, position: int, take: Take) -> int | None:
+        """Returns where to go on; None: nowhere for now. A page may be void after a wait, so it is left then."""
         shown, newest, looked_up = self._inodes.shown, self._inodes.cache.newest, self._references.looked_up
         for entry in page.behind(position):
-            inode = shown(newest(entry.inode))
+            stored = newest(entry.inode)
+            inode = shown(stored)
+            waits = inode is not stored and self._inodes.is_in_doubt(inode.number)
+            if waits:
+                inode = await self._files.shown(stored)
             if not take(entry.name, inode, entry.cookie):
-                return False
+                return None
             looked_up(inode.number)
-        return True
+            if waits:
+                return entry.cookie
+        return page.end
 
     def removed(self, parent: InodeNumber, name: bytes) -> None:
         """A name is gone: pages that were read before must not bring it back."""

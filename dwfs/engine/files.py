@@ -9,6 +9,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -107,8 +108,8 @@ class Files:
         handle = self._handles.file(fh)
         while True:
             file = self._dirty.get(handle.number)
-            if file is not None and file.lease and not self._coherence.trusts(handle.number):
-                await self._flusher.wait_for_flights(handle.number)  # they may be stored, and covered by another's
+            if file is not None and self._inodes.is_in_doubt(handle.number):
+                await self._flusher.wait_for_flights(handle.number)
             landings = self._dirty.landings
             inode = await self._inodes.get(handle.number)
             if handle.atime_due and self._late_atime:
@@ -126,7 +127,7 @@ class Files:
         spell = self._coherence.spell
         is_known = 0 < handle.spell == spell  # to the kernel: how long the file is
         if handle.append and not is_known:
-            offset = self._inodes.shown(inode).size
+            offset = (await self.shown(inode)).size
         if offset + len(data) > FILE_BYTES_MAX:
             raise NamespaceRefusal(errno.EFBIG)
         if inode.mode & _PRIVILEGES and without_privileges(inode.mode) != inode.mode:
@@ -171,6 +172,14 @@ class Files:
         handle = self._handles.close_file(fh)
         self._reading.closed(fh)
         self._orphans.closed(handle.number)
+
+    async def shown(self, inode: Inode) -> Inode:
+        """An inode that is current, as applications see it. Raises Fault: the daemon cannot say."""
+        if self._inodes.is_in_doubt(inode.number):
+            await self._flusher.wait_for_flights(inode.number)
+            with suppress(NamespaceRefusal):  # it has gone since it was asked for, which is no reason to end a listing
+                inode = await self._inodes.get(inode.number)
+        return self._inodes.shown(inode)
 
     async def mode_without_privileges(self, number: InodeNumber) -> int | None:
         """What a file's mode is to be without setuid and setgid; None: it has none of them."""

@@ -101,9 +101,13 @@ class Inodes:
             return self.cache.newest(answer)
         return await self.get(answer.number)
 
-    async def get_shown(self, number: InodeNumber) -> Inode:
-        """An inode as applications see it. Raises as get()."""
-        return self.shown(await self.get(number))
+    def is_in_doubt(self, number: InodeNumber) -> bool:
+        """Whether bytes of a file fly under a lease that is not trusted now: nothing is to be shown until they land.
+
+        They may have been stored long ago, with only the answer late, and another mount may have covered or cut them.
+        """
+        file = self._dirty.get(number)
+        return file is not None and bool(file.lease and file.flights) and not self._coherence.trusts(number)
 
     def learn(self, inodes: Iterable[Inode], asked: Asked) -> None:
         """The daemon has told us of inodes."""

@@ -87,12 +87,13 @@ class Namespace:
         inode = await self._find(parent, name)
         if inode is None:
             return None
+        shown = await self._files.shown(inode)
         self._references.looked_up(inode.number)
-        return self._inodes.shown(inode)
+        return shown
 
     async def attributes(self, number: InodeNumber) -> Inode:
         """An inode as applications see it."""
-        return await self._inodes.get_shown(number)
+        return await self._files.shown(await self._inodes.get(number))
 
     def found_lifetime(self, number: InodeNumber) -> float:
         """How long the kernel may keep the attributes of what a lookup has just found, by a lease.
@@ -132,7 +133,7 @@ class Namespace:
         changed = (await self._mutate(change)).inodes[0]
         if change.size == 0:
             self._torn.pop(change.number, None)
-        return self._inodes.shown(await self._inodes.current(changed, asked))
+        return await self._files.shown(await self._inodes.current(changed, asked))
 
     async def unlink(self, parent: InodeNumber, name: bytes) -> None:
         """Remove a name of anything but a directory."""
@@ -152,7 +153,7 @@ class Namespace:
         asked = self._inodes.asking()
         linked = (await self._mutate(Link(number, parent, name))).inodes[0]
         self._references.looked_up(number)
-        return self._inodes.shown(await self._inodes.current(linked, asked))
+        return await self._files.shown(await self._inodes.current(linked, asked))
 
     async def rename(self, move: Rename | LeaveWhiteout) -> None:
         """Move a name. The file's bytes go first, so that a crash leaves the old file there or the new one, whole.
