@@ -121,13 +121,16 @@ async def run(
     async with trio.open_nursery() as nursery:
         welcome: Welcome = await nursery.start(parts.client.run)
         await parts.engine.start(nursery)
+        problems = welcome.problems
+        if options.cache_dir is not None:  # before the kernel mounts: so its file never lies on this very mount
+            problems += await nursery.start(parts.engine.disk.run, options.cache_dir)
         nursery.start_soon(parts.interrupter.run)
         nursery.start_soon(parts.reporter.run)
         nursery.start_soon(parts.reporter.run_spans)
         nursery.start_soon(_give_back_memory)
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             relay = _mount(mountpoint, volume, options, parts)
-            await _serve(mountpoint, parts, partial(ready, welcome.problems), signals)
+            await _serve(mountpoint, parts, partial(ready, problems), signals)
         if relay is not None:
             relay.end()  # told to stop before INIT came to libfuse
         loss = await _finish(parts)

@@ -52,7 +52,8 @@ exit codes:
 _OPTIONS: Final = """\
 options of -o: ro, noatime, relatime (the default), strictatime, allow_other (the default for root), sync (every
 write and change is durable before it returns), timeout=SECONDS (how long to wait for a daemon that does not answer:
-30), fsname=NAME, and dev, suid, exec, nodev, nosuid, noexec
+30), fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), and dev, suid, exec, nodev, nosuid,
+noexec
 """
 
 
@@ -149,6 +150,9 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     mount.add_argument(
         "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, also of one device"
     )
+    mount.add_argument("--cache-memory", metavar="SIZE", help="keep so much of what was read in memory (96M)")
+    mount.add_argument("--cache-dir", type=Path, metavar="DIR", help="keep what was read on this disk, while mounted")
+    mount.add_argument("--cache-size", metavar="SIZE", help="so much of it (1G)")
     mount.add_argument("-o", dest="options", action="append", default=[], metavar="OPT,...", help="see below")
     mount.add_argument("--foreground", action="store_true", help="do not return until it is unmounted; log to stderr")
     mount.add_argument("--ready-fd", type=int, help=argparse.SUPPRESS)
@@ -185,7 +189,7 @@ def _top(mounts: Sequence[MountPoint], *, as_json: bool) -> int:
 
 
 def _mount(parsed: argparse.Namespace) -> int:
-    options = parse_options(_words(parsed.options), is_root=os.getuid() == 0)
+    options = parse_options([*_words(parsed.options), *map("=".join, _cache_words(parsed))], is_root=os.getuid() == 0)
     volume = _volume(parsed)
     if parsed.foreground:
         with telling(parsed.ready_fd):
@@ -226,7 +230,15 @@ def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Pa
     arguments = ["--data", str(volume.data), *volume.shape()]
     for words in parsed.options:
         arguments += ["-o", words]
+    arguments += [f"--{name.replace('_', '-')}={value}" for name, value in _cache_words(parsed)]
     return [*arguments, "--", str(mountpoint)]
+
+
+def _cache_words(parsed: argparse.Namespace) -> list[tuple[str, str]]:
+    """Names and values as -o has them. The folder is not looked at: its disk may hang."""
+    folder = parsed.cache_dir and str(parsed.cache_dir.expanduser().absolute())
+    said = {"cache_memory": parsed.cache_memory, "cache_dir": folder, "cache_size": parsed.cache_size}
+    return [(name, value) for name, value in said.items() if value is not None]
 
 
 def _words(groups: Sequence[str]) -> list[str]:

@@ -4,6 +4,7 @@ Rules: an option that is not known is refused, with its name; one that restricts
 """
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -12,6 +13,8 @@ import attrs
 
 from dwd.model.errors import BadConfig
 from dwd.model.tiers import Availability, Tier
+from dwd.model.units import GIB, KIB, MIB, TIB
+from dwfs.cache.blocks import CACHE_BYTES_MAX
 
 TIMEOUT_DEFAULT_S: Final = 30.0
 _TIMEOUT_MAX_S: Final = 3600.0
@@ -19,6 +22,16 @@ _SUBTYPE: Final = "dwfs"
 _FOR_THE_KERNEL: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec", "dirsync"})
 _DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime"})  # so it is anyway
 _SWITCHES: Final = ("ro", "rw", "noatime", "relatime", "strictatime", "allow_other", "sync", "async")
+_VALUED: Final = (
+    "timeout=SECONDS",
+    "fsname=NAME",
+    "trace_rate=R",
+    "cache_memory=SIZE",
+    "cache_dir=DIR",
+    "cache_size=SIZE",
+)
+_SIZE: Final = re.compile(r"([0-9]{1,15})(?:([KMGT])(?:iB)?)?", re.ASCII | re.IGNORECASE)
+_UNITS: Final = {"": 1, "K": KIB, "M": MIB, "G": GIB, "T": TIB}
 SOCKET_NAME: Final = "mount.sock"  # in the data folder
 DATA_VARIABLE: Final = "DWFS_DATA"
 
@@ -35,6 +48,9 @@ class MountOptions:
     timeout: float = TIMEOUT_DEFAULT_S  # of waiting for a daemon that does not answer
     fsname: str | None = None
     trace_rate: float | None = None  # the share of operations that is traced; None: as the daemon says
+    cache_memory: int = CACHE_BYTES_MAX  # for blocks of files
+    cache_dir: Path | None = None  # None: there is no disk cache
+    cache_size: int = GIB
     kernel: tuple[str, ...] = ()
 
     def for_fuse(self, data: Path) -> set[str]:
@@ -91,10 +107,28 @@ def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
     Raises:
         BadConfig: a word is unknown, or its value cannot be used.
     """
-    options = MountOptions(allow_other=is_root)
+    options, is_sized = MountOptions(allow_other=is_root), False
     for word in words:
-        options = _with_option(options, word)
+        options = _with_cache_option(options, word) or _with_option(options, word)
+        is_sized |= word.startswith("cache_size=")
+    if is_sized and options.cache_dir is None:
+        raise BadConfig("mount option cache_size is of the disk cache: say where that is to be, with cache_dir=DIR")
     return options
+
+
+def _with_cache_option(options: MountOptions, word: str) -> MountOptions | None:
+    name, _, value = word.partition("=")
+    match name:
+        case "cache_memory":
+            return attrs.evolve(options, cache_memory=_size(name, value, 0))
+        case "cache_size":
+            return attrs.evolve(options, cache_size=_size(name, value, MIB))
+        case "cache_dir" if Path(value).is_absolute():
+            return attrs.evolve(options, cache_dir=Path(value))
+        case "cache_dir":
+            raise BadConfig(f"mount option cache_dir={value!r}: give a folder by its whole path, from /")
+        case _:
+            return None
 
 
 def _with_option(options: MountOptions, word: str) -> MountOptions:
@@ -112,9 +146,7 @@ def _with_option(options: MountOptions, word: str) -> MountOptions:
     switched = _switched(options, word)
     if switched is not None:
         return switched
-    known = ", ".join(
-        sorted({*_SWITCHES, *_FOR_THE_KERNEL, *_DEFAULTS, "timeout=SECONDS", "fsname=NAME", "trace_rate=R"})
-    )
+    known = ", ".join(sorted({*_SWITCHES, *_FOR_THE_KERNEL, *_DEFAULTS, *_VALUED}))
     raise BadConfig(f"mount option {word!r} is unknown; known are: {known}")
 
 
@@ -140,6 +172,14 @@ def _timeout(text: str) -> float:
     if not 0 < seconds <= _TIMEOUT_MAX_S:
         raise BadConfig(f"mount option timeout={text!r}: give seconds, more than 0 and at most {_TIMEOUT_MAX_S:.0f}")
     return seconds
+
+
+def _size(name: str, text: str, least: int) -> int:
+    found = _SIZE.fullmatch(text)
+    size = int(found[1]) * _UNITS[(found[2] or "").upper()] if found else -1
+    if not least <= size <= TIB:
+        raise BadConfig(f"mount option {name}={text!r}: give a size such as 512M or 10G, from {least // MIB}M to 1T")
+    return size
 
 
 def _rate(text: str) -> float:

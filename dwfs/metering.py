@@ -94,4 +94,5 @@ class Looks:
 
 INODES: Final = Looks()
 BLOCKS: Final = Looks()
+DISK: Final = Looks()
 METERS: Final = {operation: Meter(operation) for operation in OPERATIONS}

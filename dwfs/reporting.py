@@ -17,7 +17,7 @@ from dwd.wire.checks import SPANS_MAX
 from dwd.wire.messages import Measured, MountFigures, Spans
 from dwfs.cache.dirty import Dirty
 from dwfs.client import Client
-from dwfs.metering import BLOCKS, INODES, METERS, Traffic
+from dwfs.metering import BLOCKS, DISK, INODES, METERS, Traffic
 from dwfs.tracing import TRACER
 
 _LEAST_S: Final = 0.1  # whatever the daemon says
@@ -85,6 +85,8 @@ class Reporter:
             inode_misses=INODES.misses,
             block_hits=BLOCKS.hits,
             block_misses=BLOCKS.misses,
+            disk_hits=DISK.hits,
+            disk_misses=DISK.misses,
         )
         return Measured(tuple(meter.read() for meter in METERS.values()), figures)
 

@@ -127,7 +127,7 @@ def _check_measured(request: Measured) -> None:
     for number in (figures.read_bytes, figures.written_bytes, figures.dirty_bytes, figures.resident_bytes):
         _within("bytes:", number, 0, _NUMBER_MAX)
     looks = (figures.inode_hits, figures.inode_misses, figures.block_hits, figures.block_misses)
-    for number in (figures.waiting_calls, figures.connections, *looks):
+    for number in (figures.waiting_calls, figures.connections, *looks, figures.disk_hits, figures.disk_misses):
         _within("count", number, 0, _NUMBER_MAX)
     _check_seconds(figures.cpu_s)
 

@@ -181,6 +181,8 @@ class MountFigures(msgspec.Struct, frozen=True, array_like=True):
     inode_misses: int = 0
     block_hits: int = 0  # the same of blocks of files
     block_misses: int = 0
+    disk_hits: int = 0  # the same of reads in its disk cache
+    disk_misses: int = 0
 
 
 class Measured(msgspec.Struct, frozen=True, array_like=True, tag=15):

@@ -25,10 +25,10 @@ FUSE_ERRORS: Final = counter(
 )
 FUSE_READ: Final = counter("dwfs_fuse_read_bytes_total", "Bytes that mounts gave to read calls.")
 FUSE_WRITTEN: Final = counter("dwfs_fuse_written_bytes_total", "Bytes that mounts took from write calls.")
-CACHES: Final = ("inodes", "blocks")
+CACHES: Final = ("inodes", "blocks", "disk")
 CACHE_LOOKUPS: Final = counter(
     "dwfs_mount_cache_lookups_total",
-    "Looks of mounts into what they remember: inodes, and blocks of files around small reads.",
+    "Looks of mounts into what they remember: inodes, blocks of files around small reads, and their disk caches.",
     Label("cache", CACHES),
     Label("result", ("hit", "miss")),
 )

@@ -17,7 +17,7 @@ from dwfs.cache.ranges import Ranges
 
 BLOCK_BYTES: Final = 64 * KIB  # fetched for a small read; four times the least that the daemon verifies
 SMALL_BYTES_MAX: Final = 32 * KIB  # a larger read fetches what it asks for and no more
-CACHE_BYTES_MAX: Final = 96 * MIB  # shed the least recently used; beside 64 MiB of dirty data
+CACHE_BYTES_MAX: Final = 96 * MIB  # unless told; shed the least recently used; beside 64 MiB of dirty data
 KEEPING_BYTES: Final = 450  # what CPython takes for a small file with a block, beyond its content (measured)
 
 

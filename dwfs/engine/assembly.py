@@ -14,6 +14,7 @@ from dwfs.client import Client
 from dwfs.config import MountOptions
 from dwfs.engine.ahead import Ahead
 from dwfs.engine.directories import Directories
+from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.feeding import Feeder, FeedPages
 from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
@@ -45,6 +46,7 @@ class Engine:
     directories: Directories
     files: Files
     namespace: Namespace
+    disk: DiskCache  # whoever has a folder for it runs it
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start its tasks."""
@@ -66,11 +68,12 @@ def assemble(
     coherence, references = listener.coherence, listener.references
     names, handles, dirty = NameCache(), Handles(), Dirty()
     inodes = Inodes(client, coherence, dirty)
-    flusher = Flusher(client, dirty, inodes, handles, patience)
+    flusher = Flusher(client, dirty, inodes, handles, patience, options)
+    disk = DiskCache(client, flusher.on_disk)
     orphans = Orphans(client, coherence, references, dirty, inodes, flusher.blocks)
-    feeder = Feeder(client, coherence, inodes, dirty, handles, feed_pages)
     foresight = Foresight(inodes.cache, names)
     common = _Common(client=client, coherence=coherence, inodes=inodes)
+    feeder = Feeder(**common, dirty=dirty, handles=handles, disk=disk, feed_pages=feed_pages)
     ahead = Ahead(
         **common, options=options, foresight=foresight, dirty=dirty, flusher=flusher, handles=handles, patience=patience
     )
@@ -80,7 +83,7 @@ def assemble(
         dirty=dirty,
         flusher=flusher,
         feeder=feeder,
-        reading=Reading(**common, blocks=flusher.blocks, feeder=feeder, patience=patience),
+        reading=Reading(**common, blocks=flusher.blocks, disk=disk, feeder=feeder, patience=patience),
         orphans=orphans,
         references=references,
         handles=handles,
@@ -105,4 +108,4 @@ def assemble(
         directories=directories,
     )
     known = (coherence, references, names, handles, dirty, inodes)
-    return Engine(*known, flusher, feeder, orphans, listener, leasing, directories, files, namespace)
+    return Engine(*known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, disk)

@@ -9,6 +9,7 @@ wait for a page that a read in progress holds, so it is told from a thread.
 
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -20,6 +21,7 @@ from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
 from dwfs.cache.readaround import FILE_BYTES_MAX, ReadAround, windows
 from dwfs.client import Client
+from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.inodes import Inodes
 from dwfs.handles import Handles
 
@@ -39,13 +41,15 @@ def _file_bytes_max() -> int:
 class Feeder:
     """One task, one window at a time."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the engine's parts meet here
         self,
+        *,
         client: Client,
         coherence: Coherence,
         inodes: Inodes,
         dirty: Dirty,
         handles: Handles,
+        disk: DiskCache,
         feed_pages: FeedPages,
     ) -> None:
         self._client = client
@@ -53,6 +57,7 @@ class Feeder:
         self._inodes = inodes
         self._dirty = dirty
         self._handles = handles
+        self._disk = disk
         self._feed_pages = feed_pages
         self._around = ReadAround(_file_bytes_max())
         self._stopped: dict[InodeNumber, LogIndex] = {}
@@ -99,7 +104,8 @@ class Feeder:
         for offset, length in windows(inode.size):
             if not self._may_feed(inode):
                 return
-            data = await self._client.read(inode.number, offset, length)
+            fetch = partial(self._client.read, inode.number, offset, length)
+            data = memoryview(await self._disk.read(inode, offset, length, fetch))
             if len(data) != length or (await self._inodes.get(inode.number)).changed != inode.changed:
                 return
             if self._may_feed(inode):

@@ -38,9 +38,11 @@ from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
 from dwfs.answers import DaemonFault, expect
 from dwfs.cache.blocks import BLOCK_BYTES, BlockCache
 from dwfs.cache.dirty import BYTES_MAX, Dirty, DirtyFile, Flight, shipment
+from dwfs.cache.disk_index import DiskIndex
 from dwfs.cache.inodes import Asked
 from dwfs.calls import Call
 from dwfs.client import Client
+from dwfs.config import MountOptions
 from dwfs.engine.inodes import Inodes
 from dwfs.handles import Handles
 from dwfs.patience import Patience
@@ -68,7 +70,9 @@ class _Writer:
 class Flusher:
     """Owner of the flights."""
 
-    def __init__(self, client: Client, dirty: Dirty, inodes: Inodes, handles: Handles, patience: Patience) -> None:
+    def __init__(
+        self, client: Client, dirty: Dirty, inodes: Inodes, handles: Handles, patience: Patience, options: MountOptions
+    ) -> None:
         self._client = client
         self._dirty = dirty
         self._inodes = inodes
@@ -84,7 +88,8 @@ class Flusher:
         self._emptied: Counter[InodeNumber] = Counter()  # by how many opens now
         self._draining = 0
         self._times_sent = 0.0
-        self.blocks = BlockCache()  # what was read, and what was just stored
+        self.blocks = BlockCache(options.cache_memory)  # what was read, and what was just stored
+        self.on_disk = DiskIndex(options.cache_size)
         self.available = 0  # bytes that the volume can still store
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -376,6 +381,8 @@ class Flusher:
                 continue
             if after.size == max(before.size, cargo.ranges.end):
                 self.blocks.follow(before, after, cargo.ranges)
+            if not len(cargo.ranges) and self._inodes.known(after.number) is not None:  # else others may have written
+                self.on_disk.follow(before, after)
 
     def _remember(self, flight: Flight, inodes: Sequence[Inode]) -> None:
         """Keep small files that flew whole: what was just written is soon read, by cp, a compiler, a linker."""

@@ -1,8 +1,10 @@
 """Bytes that the daemon has, of files with nothing dirty: from the nearest place that has them.
 
-That is the blocks in memory, what was asked for at the open or ahead of a stream, and then the daemon. Blocks and
-streams count only while the inode is trusted.
+That is the blocks in memory, the disk cache, what was asked for at the open or ahead of a stream, and then the daemon.
+Blocks and streams count only while the inode is trusted; the others also by a revision that was asked for just now.
 """
+
+from functools import partial
 
 from dwd.codec.memory import Buffer
 from dwd.model.ids import InodeNumber
@@ -10,6 +12,7 @@ from dwd.model.inode import Inode
 from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
 from dwfs.cache.coherence import Coherence
 from dwfs.client import Client
+from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.feeding import Feeder
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.opening import Openings
@@ -21,13 +24,14 @@ from dwfs.patience import Patience
 class Reading:
     """Of all handles of a mount."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the engine's parts meet here
         self,
         *,
         client: Client,
         coherence: Coherence,
         inodes: Inodes,
         blocks: BlockCache,
+        disk: DiskCache,
         feeder: Feeder,
         patience: Patience,
     ) -> None:
@@ -35,6 +39,7 @@ class Reading:
         self._coherence = coherence
         self._inodes = inodes
         self._blocks = blocks
+        self._disk = disk
         self._feeder = feeder
         self._openings = Openings(client, inodes)
         self._ahead = ReadingAhead(client, inodes, patience)
@@ -42,7 +47,7 @@ class Reading:
     def opened(self, fh: int, number: InodeNumber) -> None:
         """A file was opened to be read: the bytes of a small one set out now."""
         inode = self._inodes.last_told(number)
-        if inode is None or not inode.allocated or inode.size > BLOCK_BYTES:
+        if inode is None or not inode.allocated or inode.size > BLOCK_BYTES or self._disk.has(inode):
             return
         if self._coherence.trusts(number) and self._blocks.get(number, 0, inode.changed) is not None:
             return
@@ -61,7 +66,7 @@ class Reading:
         index = offset // BLOCK_BYTES
         start = index * BLOCK_BYTES
         if inode.size > BLOCK_BYTES and (length > SMALL_BYTES_MAX or offset + length > start + BLOCK_BYTES):
-            return await self._fetch_stream(fh, inode, offset, length)
+            return await self._disk.read(inode, offset, length, partial(self._ask_in_stream, fh, inode, offset, length))
         block = self._blocks.get(inode.number, index, inode.changed)
         if block is not None:
             BLOCKS.hits += 1
@@ -73,11 +78,14 @@ class Reading:
         return block[offset - start : offset - start + length]
 
     async def _fetch(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        return await self._disk.read(inode, offset, length, partial(self._ask, fh, inode, offset, length))
+
+    async def _ask(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
         whole = await self._openings.take(fh, inode)
         if whole is not None:
             return whole[offset : offset + length]
         return await self._client.read(inode.number, offset, length)
 
-    async def _fetch_stream(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+    async def _ask_in_stream(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
         early = await self._ahead.read(fh, inode, offset, length)
         return await self._client.read(inode.number, offset, length) if early is None else early

@@ -23,6 +23,8 @@ _LOOKUPS: Final[Mapping[str, LabelValues]] = {
     "inode_misses": ("inodes", "miss"),
     "block_hits": ("blocks", "hit"),
     "block_misses": ("blocks", "miss"),
+    "disk_hits": ("disk", "hit"),
+    "disk_misses": ("disk", "miss"),
 }
 _SUMMED: Final = ("read_bytes", "written_bytes", *_LOOKUPS)  # fields of MountFigures that only rise
 _KNOWN = frozenset(m.OPERATIONS)

@@ -31,7 +31,17 @@ def test_a_later_word_takes_an_earlier_one_back() -> None:
     assert parse_options(words, is_root=False) == parse_options([], is_root=False)
 
 
-@pytest.mark.parametrize("word", ["nonsense", "timeout=0", "timeout=x", "timeout", "fsname=", "ro=1"])
+def test_the_caches_are_sized() -> None:
+    """In bytes, or in powers of 1024."""
+    options = parse_options(["cache_size=10GiB", "cache_memory=0", "cache_dir=/ssd/a=b"], is_root=False)
+    assert (options.cache_size, options.cache_memory, options.cache_dir) == (10 << 30, 0, Path("/ssd/a=b"))
+    assert parse_options(["cache_memory=512m"], is_root=False).cache_memory == 512 << 20
+
+
+_BAD_CACHES = ["cache_dir=", "cache_dir=here", "cache_size=1K", "cache_size=1G", "cache_memory=2T", "cache_memory=-1"]
+
+
+@pytest.mark.parametrize("word", ["nonsense", "timeout=0", "timeout=x", "timeout", "fsname=", "ro=1", *_BAD_CACHES])
 def test_what_is_not_understood_is_refused(word: str) -> None:
     """An option is never dropped silently; the message names it."""
     with pytest.raises(BadConfig, match=word.partition("=")[0]):

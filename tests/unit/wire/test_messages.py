@@ -49,7 +49,7 @@ REQUESTS: list[wire.Request] = [
 REQUESTS_OF_1_3: Final = len(REQUESTS)
 REQUESTS.append(
     wire.Measured(
-        (wire.OperationTimes("read", (0, 2, 1), 0.5, 1),), wire.MountFigures(1, 2, 3, 4, 5, 0.5, 6, 7, 8, 9, 10)
+        (wire.OperationTimes("read", (0, 2, 1), 0.5, 1),), wire.MountFigures(1, 2, 3, 4, 5, 0.5, 6, 7, 8, 9, 10, 11, 12)
     ),
 )
 SPAN: Final = Span(b"t" * 16, b"s" * 8, b"p" * 8, "read", 2, 1 << 60, (1 << 60) + 5, "unreachable", {"brick": 3})
@@ -125,7 +125,19 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/FORMATS.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.11.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.12.txt").read_text().splitlines()
+
+
+def test_what_was_said_before_there_were_disk_caches() -> None:
+    """A mount of then counts less, and a daemon passes over figures that it does not know; all else is as it was."""
+    before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (11, 12))
+    ((old, new),) = ((old.split()[1], new.split()[1]) for old, new in zip(before, now, strict=True) if old != new)
+    told = wire.decode_request(bytes.fromhex(new))
+    assert isinstance(told, wire.Measured)
+    fewer = replace(told.figures, disk_hits=0, disk_misses=0)
+    assert wire.decode_request(bytes.fromhex(old)) == replace(told, figures=fewer)
+    tag, operations, figures = msgspec.msgpack.decode(bytes.fromhex(new))
+    assert wire.decode_request(msgspec.msgpack.encode([tag, operations, [*figures, 13]])) == told
 
 
 def test_what_was_said_before_there_were_realms() -> None:

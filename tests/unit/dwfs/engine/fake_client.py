@@ -49,6 +49,7 @@ class FakeClient(Client):
         self.declines: deque[DwError] = deque()  # what becomes of the next that nobody waits for
         self.leaves_whiteouts = True
         self.is_away = False
+        self.connections = 1
         self.is_deaf = False  # no directory may be asked for
         self.slow_reads: list[Call] | None = None  # if a list: reads ahead are not answered, and are put here
 

@@ -44,9 +44,9 @@ def test_what_mounts_remember_is_summed() -> None:
     measures.tell(ONE, "/a", Measured((), MountFigures(inode_hits=5, block_misses=1)))
     measures.tell(ONE, "/a", Measured((), MountFigures(inode_hits=7, block_misses=1)))
     measures.forget(ONE)
-    measures.tell(TWO, "/b", Measured((), MountFigures(inode_hits=1, inode_misses=2)))
+    measures.tell(TWO, "/b", Measured((), MountFigures(inode_hits=1, inode_misses=2, disk_hits=3)))
     lookups = {("inodes", "hit"): 8, ("inodes", "miss"): 2, ("blocks", "hit"): 0, ("blocks", "miss"): 1}
-    assert series(measures, m.CACHE_LOOKUPS) == lookups
+    assert series(measures, m.CACHE_LOOKUPS) == lookups | {("disk", "hit"): 3, ("disk", "miss"): 0}
 
 
 def test_an_operation_that_is_not_known_is_passed_over() -> None:
