@@ -40,6 +40,10 @@ async def _link(world: World, number: InodeNumber) -> int:
     return (await world.namespace.link(number, ROOT, b"other")).size
 
 
+async def _read(world: World, number: InodeNumber) -> int:
+    return len(await world.read(await world.files.open(number, os.O_RDONLY, privileged=False)))
+
+
 async def _append(world: World, number: InodeNumber) -> int:
     fh = await world.files.open(number, os.O_WRONLY | os.O_APPEND, privileged=False)
     await world.files.write(fh, 0, b"x")
@@ -47,7 +51,7 @@ async def _append(world: World, number: InodeNumber) -> int:
     return world.stored(number).index(b"x")
 
 
-@pytest.mark.parametrize("look", [_stat, _lookup, _listing, _chmod, _link, _append])
+@pytest.mark.parametrize("look", [_stat, _lookup, _listing, _chmod, _link, _read, _append])
 @pytest.mark.parametrize("is_told", [True, False], ids=["recalled", "run out"])
 async def test_the_file_is_as_long_as_the_other_left_it(
     world: World, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, look: _Look, *, is_told: bool
