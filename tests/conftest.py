@@ -21,6 +21,11 @@ hypothesis.settings.load_profile("same")
 _WITH_PROCESSES = {"cluster", "integration", "mount", "peers"}
 
 
+def pytest_collection_finish() -> None:
+    """Modules and tests stay to the end: else each collection would look at all of them, for a third of a second."""
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def collected(request: pytest.FixtureRequest) -> Iterator[None]:
     """Collect what the test left, before the next begins."""
