@@ -62,6 +62,6 @@ def _checksums(data: Buffer, block: int) -> tuple[int, ...]:
 
 
 @functools.cache  # bounded: a block's length is a power of two
-def _slices(block: int) -> tuple[slice, ...]:
+def _slices(block: int) -> "tuple[slice[int, int, None], ...]":
     """Made once: making them took a third as long as the checksums."""
     return tuple(slice(start, start + block) for start in range(0, BLOCKS_MAX * block, block))

@@ -342,7 +342,12 @@ async def test_an_fsync_sleeps_for_its_answer_unless_others_wait(
 ) -> None:
     """However often that was in vain; but a task whose own answer may come meanwhile is not held up by it."""
     asleep: list[int] = []
-    monkeypatch.setattr(Watch, "look", lambda _, timeout_ms=0: asleep.append(timeout_ms) or NOTHING)
+
+    def look(_: Watch, timeout_ms: int = 0) -> object:
+        asleep.append(timeout_ms)
+        return NOTHING
+
+    monkeypatch.setattr(Watch, "look", look)
     async with connected(tmp_path / "socket") as world:
         for _ in range(4 * spinning.MISSES_MAX):
             world.client.begin_store((), durable=True)
