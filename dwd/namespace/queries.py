@@ -65,7 +65,7 @@ def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tup
             continue
         if len(listed) == limit or size > DIRECTORY_PAGE_BYTES_MAX:
             return listed, False
-        inode = state.inode_row(records.ENTRY.decode(raw).number)
+        inode = _inode_row(state, records.ENTRY.decode(raw).number)
         size += len(key) + len(inode)
         place = keys.first_cookie(here) + min(ordinal, _ORDINAL_MAX)
         listed.append(ListedRow(keys.entry_name(key), place, msgspec.Raw(inode)))
@@ -117,3 +117,11 @@ def extents_within(state: State, number: InodeNumber, start: int, end: int) -> I
 def orphans(state: State, limit: int) -> list[InodeNumber]:
     """Some of the inodes that have no name."""
     return list(islice(state.orphans(), limit))
+
+
+def _inode_row(state: State, number: InodeNumber) -> bytes:
+    """An inode as the store has it. Raises NamespaceRefusal(ENOENT)."""
+    raw = state.store.get(keys.inode(number))
+    if raw is None:
+        raise NamespaceRefusal(errno.ENOENT)
+    return raw

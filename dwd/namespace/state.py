@@ -113,14 +113,10 @@ class State:
 
     def inode(self, number: InodeNumber) -> Inode:
         """The inode. Raises NamespaceRefusal(ENOENT)."""
-        return records.INODE.decode(self.inode_row(number))
-
-    def inode_row(self, number: InodeNumber) -> bytes:
-        """The same, as the store has it. Raises NamespaceRefusal(ENOENT)."""
-        raw = self.store.get(keys.inode(number))
-        if raw is None:
+        found = self.find_inode(number)
+        if found is None:
             raise NamespaceRefusal(errno.ENOENT)
-        return raw
+        return found
 
     def directory(self, number: InodeNumber) -> Inode:
         """A directory that has a name. Raises NamespaceRefusal."""
