@@ -65,7 +65,6 @@ class Calls:
         self._mutations: dict[RequestNumber, None] = {}  # unanswered, in order
         self._correlation = 0
         self.next_request = RequestNumber(1)
-        self.parked = 0  # tasks in wait(), also those that have their answer and have not run since
 
     def daemon_left(self, now: float) -> None:
         """From now on there is no connection."""
@@ -125,11 +124,9 @@ class Calls:
 
         call.task = task = trio.lowlevel.current_task()
         began = monotonic()
-        self.parked += 1
         try:
             await trio.lowlevel.wait_task_rescheduled(abort)
         finally:
-            self.parked -= 1
             LATELY.waited(task, began, type(call.request).__name__)
 
     def answer(self, correlation: int, reply: Reply, payload: memoryview) -> bool:

@@ -42,7 +42,7 @@ from dwd.wire.messages import (
     decode_answer,
 )
 from dwfs.answers import expect
-from dwfs.cache.spinning import DiskPolicy, SpinPolicy
+from dwfs.cache.spinning import SpinPolicy
 from dwfs.calls import Call, Calls
 from dwfs.connecting import ClientOptions, Connection, Connector, Greeting
 from dwfs.outbox import Outbox
@@ -92,7 +92,6 @@ class Client:
         self._observer = observer
         self._watch = watch
         self._answers = SpinPolicy()
-        self._syncs = DiskPolicy()
         self.silence = Silence(options.timeout)  # of the daemon
         self._calls = Calls(self.silence)
         self._connector = Connector(options, self._greeting)
@@ -203,7 +202,7 @@ class Client:
         Whoever finds none has to wait in stored(): nobody else keeps the bytes.
         """
         call = self._begin(Store(self._calls.number(), self._calls.answered(), files, durable), patient=True)
-        if self._answer_comes(call, self._answers if self._calls.parked else self._syncs):
+        if self._answer_comes(call):
             _keep(call)
         return call
 
@@ -220,7 +219,7 @@ class Client:
 
     async def answer_to(self, call: Call) -> Reply:
         """The answer to what was asked. Raises as call()."""
-        if not call.is_over and not self._answer_comes(call, self._answers):
+        if not call.is_over and not self._answer_comes(call):
             await self._wait_parked(call)
         return call.result()
 
@@ -249,7 +248,7 @@ class Client:
     async def _exchange(self, call: Call) -> Call:
         if self._line is not None:
             self._send(self._line, call)
-            if not _is_bulk(call) and self._answer_comes(call, self._answers):
+            if not _is_bulk(call) and self._answer_comes(call):
                 return call
         await self._wait_parked(call)
         return call
@@ -258,10 +257,10 @@ class Client:
         await self._calls.wait(call)
         self._answers.came_after(trio.current_time() - call.since)
 
-    def _answer_comes(self, call: Call, policy: SpinPolicy) -> bool:
+    def _answer_comes(self, call: Call) -> bool:
         """Wait for the answer without giving way, while nothing else asks for attention."""
         while call.reply is None and self._line is not None:
-            ready = self._watch.wait(policy)
+            ready = self._watch.wait(self._answers)
             if not ready.daemon or not self._take_in(self._line):
                 break
         return call.reply is not None

@@ -71,20 +71,3 @@ class SpinPolicy:
         if self.burst >= BURST_LEAST:
             self.misses = 0
             self.burst = 0
-
-
-@attrs.define
-class DiskPolicy(SpinPolicy):
-    """Of a wait for a disk: no disk is so quick that being busy would pay, and sleeping costs nothing.
-
-    It never gives up. Parking takes so much longer that, once begun, no answer would seem quick enough to end it.
-    """
-
-    def begin(self) -> bool:
-        """Never busily."""
-        return False
-
-    @property
-    def spins(self) -> bool:
-        """Always."""
-        return True

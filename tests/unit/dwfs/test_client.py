@@ -21,7 +21,7 @@ from dwfs.cache import spinning
 from dwfs.client import Client
 from dwfs.connecting import ClientOptions
 from dwfs.patience import Interrupted
-from dwfs.watch import NOTHING, SLEEP_MS, Watch
+from dwfs.watch import Watch
 
 _SESSION = SessionId(b"s" * 16)
 _VOLUME = VolumeId(b"v" * 16)
@@ -335,27 +335,3 @@ async def test_slow_answers_do_not_end_the_looking_for_good(tmp_path: Path, monk
         for _ in range(4 * spinning.MISSES_MAX):
             await world.client.call(wire.Barrier())
     assert any(looks[2 * spinning.MISSES_MAX :])
-
-
-async def test_an_fsync_sleeps_for_its_answer_unless_others_wait(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """However often that was in vain; but a task whose own answer may come meanwhile is not held up by it."""
-    asleep: list[int] = []
-
-    def look(_: Watch, timeout_ms: int = 0) -> object:
-        asleep.append(timeout_ms)
-        return NOTHING
-
-    monkeypatch.setattr(Watch, "look", look)
-    async with connected(tmp_path / "socket") as world:
-        for _ in range(4 * spinning.MISSES_MAX):
-            world.client.begin_store((), durable=True)
-        assert asleep == [SLEEP_MS] * 4 * spinning.MISSES_MAX
-        world.nursery.start_soon(world.client.call, wire.Barrier())
-        while not world.client._calls.parked:
-            await trio.lowlevel.checkpoint()
-        asleep.clear()
-        for _ in range(4 * spinning.MISSES_MAX):
-            world.client.begin_store((), durable=True)
-        assert asleep.count(SLEEP_MS) < spinning.MISSES_MAX
