@@ -12,6 +12,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.namespace import merge_rows, region_rows
 from dwd.namespace.change_effects import POLICY
+from dwd.namespace.changes import NOBODY
 from dwd.namespace.commands import Rename, Shippable, Unlink
 from dwd.namespace.merge_rows import ConflictRecord
 from dwd.namespace.state import State
@@ -26,8 +27,11 @@ def is_manual(state: State, number: InodeNumber) -> bool:
     return state.find_xattr(ROOT if realm is None else realm.root, POLICY) == MANUAL
 
 
-def check_not_contested(state: State, operation: Shippable) -> None:
-    """Raises NamespaceRefusal(EBUSY): a version would lose its last name, and nobody has chosen yet."""
+def check_not_contested(state: State, operation: Shippable, but: InodeNumber = NOBODY) -> None:
+    """Raises NamespaceRefusal(EBUSY): a version would lose its last name, and nobody has chosen yet.
+
+    `but`: a conflict that is about to be settled.
+    """
     match operation:
         case Unlink(parent=parent, name=name) | Rename(new_parent=parent, new_name=name, exchange=False):
             there = state.find_entry(parent, name)
@@ -35,7 +39,8 @@ def check_not_contested(state: State, operation: Shippable) -> None:
             return
     if there is None or not is_manual(state, there.number) or state.inode(there.number).links != 1:
         return
-    if any(_is_open(state, there.number, *one) for one in merge_rows.conflicts(state, InodeNumber(0), _LOOKED_AT_MAX)):
+    conflicts = merge_rows.conflicts(state, NOBODY, _LOOKED_AT_MAX)
+    if any(kept != but and _is_open(state, there.number, kept, record) for kept, record in conflicts):
         raise NamespaceRefusal(errno.EBUSY)
 
 

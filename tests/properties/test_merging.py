@@ -68,6 +68,11 @@ def test_a_later_change_does_not_keep_what_stood_beside() -> None:
     run_rough(random.Random(11303).randrange, 2 * STEPS)
 
 
+def test_what_comes_again_has_lost_its_bytes() -> None:
+    """All regions had it, so its segment was collected."""
+    run_rough(random.Random(449).randrange, 40)
+
+
 @pytest.mark.parametrize(("play", "seed"), [(run, 2901), (run, 3553), (run_rough, 2070)])
 def test_a_policy_comes_back_with_its_directory(play: Callable[[Choose, int], object], seed: int) -> None:
     """The removal is taken back, and before that the making was: the inode must say again what the policy says."""

@@ -1,7 +1,7 @@
 """Conflicts as an operator sees and ends them: what two regions changed without knowing of each other.
 
 Rules: whatever ends a conflict is a change like any other, so all regions have it. Nothing is removed before what takes
-its place has the name.
+its place has the name. Of a file with several names only the one in the conflict is touched.
 """
 
 import errno
@@ -22,9 +22,10 @@ from dwd.model.units import KIB, MIB, NS_PER_S
 from dwd.namespace import merge_rows, region_rows
 from dwd.namespace.commands import Operation, Rename, Unlink
 from dwd.namespace.conflict_clocks import Clock, clocks
-from dwd.namespace.contested import is_manual
+from dwd.namespace.contested import check_not_contested, is_manual
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.merge_rows import ConflictRecord
+from dwd.namespace.queries import lookup
 from dwd.namespace.region_commands import SettleConflict
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader
@@ -151,18 +152,19 @@ class ConflictOperations:
 
     def _rows(self, found: Iterable[_Found]) -> Iterable[ConflictRow]:
         for one in found:
+            kept, place = self._places(one)
             yield ConflictRow(
                 id=f"{one.kept.number:x}",
                 kind=_KINDS[one.record.kind],
                 time=one.record.time // NS_PER_S,
                 region=self._name(one.record.region),
                 loser=self._name(one.record.loser),
-                kept=self._version(one.kept),
-                winner=None if one.winner is None else self._version(one.winner),
+                kept=self._version(one.kept, kept),
+                winner=None if one.winner is None else self._version(one.winner, place),
             )
 
-    def _version(self, inode: Inode) -> ConflictVersion:
-        parent, name = self._place(inode)
+    def _version(self, inode: Inode, place: Place) -> ConflictVersion:
+        parent, name = place
         folder = paths(self._state, [parent])[parent].rstrip(b"/")
         return ConflictVersion(
             path=shown_name(folder + b"/" + name),
@@ -176,9 +178,16 @@ class ConflictOperations:
         record = region_rows.find_region(self._state, region)
         return f"region {region}" if record is None else record.name
 
-    def _place(self, inode: Inode) -> Place:
-        parent, name, _ = merge_rows.names(self._state, inode)[0]
-        return parent, name
+    def _places(self, found: _Found) -> tuple[Place, Place]:
+        """Of what was kept, and of what has the name: hard links elsewhere have nothing to do with the conflict."""
+        kept = merge_rows.names(self._state, found.kept)
+        winner = kept if found.winner is None else merge_rows.names(self._state, found.winner)
+        parents = {parent for parent, _, _ in winner}
+        parent, name, wanted = max(kept, key=lambda one: (one[0] in parents, bool(one[2])))
+        if found.winner is None:
+            return (parent, name), (parent, name)
+        above, has, _ = max(winner, key=lambda one: (one[0] == parent, (one[2] or one[1]) == wanted))
+        return (parent, name), (above, has)
 
     # ---- how it ends ----
 
@@ -187,42 +196,54 @@ class ConflictOperations:
 
         Raises:
             UnknownConflict: there is none, or not any more.
-            Refusal: it is not said how, or in two ways; or there is no such file to take.
+            Refusal: it is not said how, or in two ways; there is no such file to take; or that cannot be chosen.
         """
         found = self._find(conflict)
         if (keep is None) == (not take):
             raise Refusal("say either --keep winner, loser or both, or --take with the path of a file")
-        kept = self._place(found.kept)
-        place = kept if found.winner is None else self._place(found.winner)
-        third = self._third(take, found) if take else None
-        stay = keep == "both" or (keep == "loser" and found.winner is None)
-        if stay or is_manual(self._state, found.kept.number):
+        kept, place = self._places(found)
+        steps: list[Rename | Unlink] = []
+        if take:
+            steps = [Rename(*self._third(take, found), *place), *([] if found.winner is None else [Unlink(*kept)])]
+        elif keep == "winner":
+            steps = [Unlink(*kept)]
+        elif keep == "loser" and found.winner is not None:
+            steps = [Rename(*kept, *place)]
+        for step in steps:
+            self._check(step, found)
+        if not steps or is_manual(self._state, found.kept.number):
             await self._perform(SettleConflict(found.kept.number))  # where people choose neither can go before that
-        if stay:
-            return await self._report(conflict, place, kept, removed=False)
-        if third is not None:
-            await self._perform(Rename(*self._place(third), *place))
-            if found.winner is not None:
-                await self._perform(Unlink(*kept))
-            return await self._report(conflict, place, kept, removed=found.winner is not None)
-        if keep == "loser":
-            await self._perform(Rename(*kept, *place))
-            return await self._report(conflict, place, place, removed=False)
-        await self._perform(Unlink(*kept))
-        return await self._report(conflict, place, kept, removed=True)
+        for step in steps:
+            await self._perform(step)
+        return await self._report(conflict, place, kept, removed=Unlink(*kept) in steps)
 
-    def _third(self, take: str, found: _Found) -> Inode:
-        """The file that is to take the place of both. Raises Refusal."""
+    def _check(self, step: Rename | Unlink, found: _Found) -> None:
+        """Before the first step: a conflict that was settled for a choice that then fails would be listed no more."""
+        is_move = isinstance(step, Rename)
+        moved = self._state.inode(self._state.entry(step.parent, step.name).number)
+        if moved.is_directory or (is_move and (found.winner or found.kept).is_directory):
+            raise Refusal("that would remove a directory, or move one: say --keep both, and do that on a mount")
         try:
-            third = resolve(self._state, volume_path(take))
+            check_not_contested(self._state, step, but=found.kept.number)
         except NamespaceRefusal as refusal:
-            raise Refusal(f"{take}: the volume has no such file; copy it onto a mount first") from refusal
-        if not third.is_regular or third.number in {
-            found.kept.number,
-            None if found.winner is None else found.winner.number,
-        }:
+            raise Refusal("that would remove a version of another conflict, too: resolve that one first") from refusal
+
+    def _third(self, take: str, found: _Found) -> Place:
+        """The name of the file that is to take the place of both. Raises Refusal."""
+        folder, _, name = volume_path(take).rpartition(b"/")
+        missing = Refusal(f"{take}: the volume has no such file; copy it onto a mount first")
+        try:
+            parent = resolve(self._state, folder + b"/.").number
+            third = lookup(self._state, parent, name)
+        except NamespaceRefusal as refusal:
+            raise missing from refusal
+        if third is None:
+            raise missing
+        if not third.is_regular or third.number in {found.kept.number, found.record.other}:
             raise Refusal(f"{take}: that is not a third file")
-        return third
+        if third.realm != found.kept.realm:
+            raise Refusal(f"{take}: copy it into the active-active directory first; nothing is renamed into that")
+        return parent, name
 
     async def _perform(self, operation: Operation) -> None:
         try:

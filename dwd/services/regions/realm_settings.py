@@ -19,7 +19,7 @@ from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo,
 from dwd.model.ids import LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
-from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId
+from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.model.shown import shown_name
 from dwd.namespace import region_rows
 from dwd.namespace.locating import paths, resolve
@@ -221,6 +221,7 @@ class RealmSettings:
     async def _take_over(self, realm: RealmRecord) -> str:
         """Returns what whoever asked should know."""
         try:
+            self._check_not_paused(realm.home)
             closed, _ = await self.calls.ask(realm.home, CloseRealm(realm.id, realm.epoch), _ANSWER_S_MAX)
         except Overloaded:
             raise
@@ -238,6 +239,12 @@ class RealmSettings:
         now = self._realms[realm.id]
         await self._put(replace(shown(now), home=self.regions.me, epoch=now.epoch + 1, closed=False, voters=()))
         return warning
+
+    def _check_not_paused(self, home: RegionId) -> None:
+        """If it were asked it would take no more changes, and its last ones would never come: nobody could write."""
+        record = region_rows.find_region(self.regions.metadata.state, home)
+        if record is not None and record.standing is RegionStanding.PAUSED:
+            raise RegionRefused("it is paused here")
 
     async def _until_here(self, home: RegionId, upto: LogIndex) -> None:
         state = self.regions.metadata.state

@@ -126,8 +126,8 @@ class Site:
         return sum(entry.index <= self.cursor(other) for entry in entries)
 
     def repeat(self, other: "Site", now: int) -> None:
-        """Have something again that has come before: it is void."""
-        entries = _shipped(other, LogIndex(0), 3)
+        """Have something again that has come before: it is void. Its bytes may be collected by now, so none come."""
+        entries = _rows(other, LogIndex(0), 3)
         if entries and entries[-1].index <= self.cursor(other):
             before = self.tree()
             self.do(Replicate(other.number, other.begun, entries, entries[-1].index), now)
@@ -206,9 +206,14 @@ class Site:
         return sum(1 for _ in self.state.store.range(*keys.table(b"L")))
 
 
-def _shipped(origin: Site, after: LogIndex, limit: int) -> tuple[Shipped, ...]:
+def _rows(origin: Site, after: LogIndex, limit: int) -> tuple[Shipped, ...]:
     rows = outbox.shipped(origin.state, after, limit, 1 << 30)
-    return tuple(_ours(Shipped(index, row.time, row.operation, row.seen, row.meant)) for index, row in rows)
+    return tuple(Shipped(index, row.time, row.operation, row.seen, row.meant) for index, row in rows)
+
+
+def _shipped(origin: Site, after: LogIndex, limit: int) -> tuple[Shipped, ...]:
+    """What a region lacks: the bytes of that must still be there."""
+    return tuple(map(_ours, _rows(origin, after, limit)))
 
 
 def _ours(entry: Shipped) -> Shipped:

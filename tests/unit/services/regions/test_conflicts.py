@@ -7,16 +7,18 @@ from msgspec.structs import replace
 
 from dwd.model.errors import Refusal, UnknownConflict
 from dwd.model.ids import ROOT
+from dwd.model.region import GeoLevel, RealmMode
 from dwd.namespace.change_effects import POLICY
-from dwd.namespace.commands import Operation, SetXattr, Unlink
+from dwd.namespace.commands import Link, Operation, SetXattr, Unlink
 from dwd.namespace.contested import MANUAL
 from dwd.namespace.outcomes import Done
-from dwd.namespace.region_commands import Confirm
+from dwd.namespace.realms import next_realm
+from dwd.namespace.region_commands import Confirm, PutRealm
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.conflict_operations import ConflictOperations, Keep
 from dwd.wire.admin import failed
-from tests.unit.namespace.merging_sites import Site, exchange, make, write
+from tests.unit.namespace.merging_sites import DIRECTORY, Site, exchange, make, sites, write
 from tests.unit.namespace.test_merging import EU, FIRST, NOON, joined, names
 
 
@@ -104,3 +106,57 @@ def test_the_clocks_of_both_changes(kind: str) -> None:
     shown = conflicts.show(row.id)
     assert shown.later == replace(later, index=None, seen=None)
     assert shown.earlier == (replace(earlier, time_ns=None, seen=None) if kind == "content" else None)
+
+
+def _conflicts(site: Site) -> ConflictOperations:
+    return ConflictOperations(cast("Metadata", SiteMetadata(site)), cast("FileReader", None))
+
+
+@pytest.mark.parametrize(
+    ("keep", "take", "chosen"), [("winner", "", b"us"), ("loser", "", b"eu"), (None, "/work/merged", b"both")]
+)
+async def test_other_names_of_the_files_stay(keep: Keep | None, take: str, chosen: bytes) -> None:
+    """Each version has a hard link in a backup, whose names come first."""
+    eu, us = both = sites(2)
+    backup, work = (make(eu, name, NOON, DIRECTORY) for name in (b"backup", b"work"))
+    exchange(both, NOON)
+    for at, (site, name, data) in enumerate([(eu, b"f", b"eu"), (us, b"f", b"us"), (us, b"merged", b"both")]):
+        number = make(site, name, NOON + 1 + at, parent=work)
+        site.do(write(number, 0, data), NOON + 1 + at)
+        site.do(Link(number, backup, data), NOON + 1 + at)
+    exchange(both, NOON + 5)
+    (row,) = _conflicts(us).list("").conflicts
+    assert row.winner is not None
+    assert (row.kept.path, row.winner.path) == (f"/work/{EU.decode()}", "/work/f")
+    await _conflicts(us).resolve(row.id, keep, take)
+    left = {path: data for path, data in names(us).items() if data}
+    others = {b"backup/" + data: data for data in (b"eu", b"us", b"both")} | ({} if take else {b"work/merged": b"both"})
+    assert left == {b"work/f": chosen} | others
+
+
+@pytest.mark.parametrize(
+    ("path", "keep", "take", "why"),
+    [
+        ("/f", "loser", "", "another conflict"),
+        ("/d", "loser", "", "a directory"),
+        ("/f", None, "/apart/merged", "copy it into"),
+    ],
+)
+async def test_a_choice_that_is_refused_leaves_it_listed(path: str, keep: Keep | None, take: str, why: str) -> None:
+    """Under `manual` a conflict is settled first: nothing may fail behind that."""
+    eu, us, _ = every = sites(3)
+    number, apart = make(eu, b"f", NOON), make(eu, b"apart", NOON, DIRECTORY)
+    eu.do(PutRealm(next_realm(eu.state), apart, eu.number, 1, RealmMode.ACTIVE_ACTIVE, GeoLevel.LOCAL), NOON)
+    make(eu, b"merged", NOON, parent=apart)
+    eu.do(SetXattr(ROOT, POLICY, MANUAL), NOON)
+    exchange(every, NOON)
+    for site in every:
+        site.do(write(number, 0, b"%d" % site.number), NOON + site.number)
+    make(eu, b"d", NOON + 4, DIRECTORY)
+    make(us, b"d", NOON + 5)
+    exchange(every, NOON + 6)
+    before = _conflicts(eu).list("").conflicts
+    row = next(one for one in before if one.winner is not None and one.winner.path == path)
+    with pytest.raises(Refusal, match=why):
+        await _conflicts(eu).resolve(row.id, keep, take)
+    assert _conflicts(eu).list("").conflicts == before

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.errors import NothingToDo, Overloaded, RegionRefused
-from dwd.model.region import ROOT_REALM, RegionId
+from dwd.model.region import ROOT_REALM, RegionId, RegionStanding
 from dwd.namespace import region_rows
 from dwd.ports import RegionCalls
 from dwd.services.regions.realm_settings import RealmSettings
@@ -96,3 +96,16 @@ async def test_a_path_that_is_no_realm() -> None:
     await realms.set("/d", "home")
     region_rows.put_realm(volume.state, replace(region_rows.realms(volume.state)[volume.inode(top).realm], home=TWO))
     assert [one.path for one in (await realms.promote("", "/d", force=False, dry_run=True)).realms] == ["/d"]
+
+
+async def test_a_home_that_is_paused_here_is_passed_over() -> None:
+    """Asked, it would close for a region that takes nothing from it."""
+    volume = group(TWO, THREE)
+    region_rows.put_realm(volume.state, replace(region_rows.realms(volume.state)[ROOT_REALM], home=TWO))
+    home = region_rows.find_region(volume.state, TWO)
+    assert home is not None
+    region_rows.put_region(volume.state, replace(home, standing=RegionStanding.PAUSED))
+    nobody = cast("RegionCalls", None)
+    report = await RealmSettings(regions_of(volume), nobody).promote("", "", force=False, dry_run=False)
+    assert report.realms[0].home == "r1"
+    assert "it is paused here" in report.warning
