@@ -21,7 +21,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
 from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.model.shown import shown_name
-from dwd.namespace import region_rows
+from dwd.namespace import outbox, region_rows
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
 from dwd.namespace.records import RealmRecord
@@ -269,7 +269,9 @@ class RealmSettings:
         if not realm.closed:
             _log.info("region %d takes over realm %d: nothing is changed in it here", sender, realm.id)
             await self._put(replace(shown(realm), closed=True))
-        return RealmClosed(self._realms[realm.id].changed)
+        state = self.regions.metadata.state
+        last = outbox.last(state, self._realms[realm.id].changed)  # the record also changes by what is never shipped
+        return RealmClosed(max(last, state.volume.outbox_after))
 
     async def open_again(self) -> None:
         """On the leader, now and then: what was closed for somebody who has not taken over."""

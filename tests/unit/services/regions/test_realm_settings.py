@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.errors import NothingToDo, Overloaded, RegionRefused
+from dwd.model.ids import LogIndex
 from dwd.model.region import ROOT_REALM, RegionId, RegionStanding
-from dwd.namespace import region_rows
+from dwd.namespace import outbox, region_rows
 from dwd.ports import RegionCalls
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.wire.region_messages import AskRegions, CloseRealm, KnownRegions
@@ -109,3 +110,16 @@ async def test_a_home_that_is_paused_here_is_passed_over() -> None:
     report = await RealmSettings(regions_of(volume), nobody).promote("", "", force=False, dry_run=False)
     assert report.realms[0].home == "r1"
     assert "it is paused here" in report.warning
+
+
+async def test_who_takes_over_waits_only_for_what_is_shipped() -> None:
+    """The record of a realm changes also when the one above it gets another home: no cursor comes to that index."""
+    volume = group(TWO, THREE)
+    realms, request = settings(volume), CloseRealm(ROOT_REALM, region_rows.realms(volume.state)[ROOT_REALM].epoch)
+    closing = (await realms.close(TWO, request)).upto
+    assert closing == outbox.last(volume.state)
+    realm = region_rows.realms(volume.state)[ROOT_REALM]
+    region_rows.put_realm(volume.state, replace(realm, changed=LogIndex(closing + 1)))
+    assert (await realms.close(TWO, request)).upto == closing
+    outbox.drop(volume.state, closing, 100)
+    assert (await realms.close(TWO, request)).upto == closing
