@@ -19,9 +19,9 @@ from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo,
 from dwd.model.ids import LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
-from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId
+from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.model.shown import shown_name
-from dwd.namespace import region_rows
+from dwd.namespace import outbox, region_rows
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
 from dwd.namespace.records import RealmRecord
@@ -221,6 +221,7 @@ class RealmSettings:
     async def _take_over(self, realm: RealmRecord) -> str:
         """Returns what whoever asked should know."""
         try:
+            self._check_not_paused(realm.home)
             closed, _ = await self.calls.ask(realm.home, CloseRealm(realm.id, realm.epoch), _ANSWER_S_MAX)
         except Overloaded:
             raise
@@ -238,6 +239,12 @@ class RealmSettings:
         now = self._realms[realm.id]
         await self._put(replace(shown(now), home=self.regions.me, epoch=now.epoch + 1, closed=False, voters=()))
         return warning
+
+    def _check_not_paused(self, home: RegionId) -> None:
+        """If it were asked it would take no more changes, and its last ones would never come: nobody could write."""
+        record = region_rows.find_region(self.regions.metadata.state, home)
+        if record is not None and record.standing is RegionStanding.PAUSED:
+            raise RegionRefused("it is paused here")
 
     async def _until_here(self, home: RegionId, upto: LogIndex) -> None:
         state = self.regions.metadata.state
@@ -262,7 +269,9 @@ class RealmSettings:
         if not realm.closed:
             _log.info("region %d takes over realm %d: nothing is changed in it here", sender, realm.id)
             await self._put(replace(shown(realm), closed=True))
-        return RealmClosed(self._realms[realm.id].changed)
+        state = self.regions.metadata.state
+        last = outbox.last(state, self._realms[realm.id].changed)  # the record also changes by what is never shipped
+        return RealmClosed(max(last, state.volume.outbox_after))
 
     async def open_again(self) -> None:
         """On the leader, now and then: what was closed for somebody who has not taken over."""
