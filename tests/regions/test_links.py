@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.mount.volume import wait_until
+from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
 pytestmark = pytest.mark.mount
@@ -68,3 +68,24 @@ def test_nothing_goes_to_a_region_that_is_paused(two: tuple[Site, Site]) -> None
     assert not away.ask("geo ls")["realms"][0]["forwards"]
     home.ask("region resume", "away")
     wait_until(lambda: away.ask("geo ls")["realms"][0]["forwards"], "it goes on", 30)
+
+
+@pytest.mark.unforgiving
+def test_a_region_that_catches_up_shows_what_the_home_showed(two: tuple[Site, Site]) -> None:
+    """Also a file that the home has replaced since, and whose bytes it would have collected."""
+    home, away = two
+    here, there = home.mount(), away.mount()
+    away.ask("region pause", "home")
+    first = os.urandom(MIB // 4)
+    for name, content in (("file", first), ("long", os.urandom(8 * MIB)), ("file", os.urandom(MIB))):
+        durably(here / "new", content)
+        (here / "new").rename(here / name)
+    wait_until(lambda: home.values()["orphans.reaped"], "the first has gone at home")
+    time.sleep(2.5)  # the collector looks each second
+    away.ask("region limit", "home", "2")
+    away.ask("region resume", "home")
+    wait_until((there / "file").exists, "the first is there")
+    assert (there / "file").read_bytes() == first
+    away.ask("region limit", "home", "0")
+    wait_until_same(here, there)
+    wait_until(lambda: not home.ask("status")["segments"]["dead"], "it is collected at home")

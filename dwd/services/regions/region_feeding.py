@@ -1,12 +1,14 @@
 """What other regions fetch here: the commands that were taken, and the bytes that those name.
 
-Rules: nothing is given that a power cut could take back. Any node answers, from a state that misses nothing. If a
-segment was compacted away since its command, the bytes that stand in its files now take their place: commands that
-follow say the same. While changes wait for other regions, those may have several questions wait here, and small
+Rules: nothing is given that a power cut could take back. Any node answers, from a state that misses nothing. A
+segment that has died since its command is kept for this; only if it had to go all the same, the bytes that stand in its
+files now take their place: commands that follow say the same.
+While changes wait for other regions, those may have several questions wait here, and small
 segments go with their commands (ADR 26). While much is left to give they may ask ahead, so that the link does not rest
 (ADR 28). Neither where the rate is limited.
 """
 
+import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
@@ -25,6 +27,7 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
 from dwd.model.units import MIB
 from dwd.namespace import merging, outbox, region_rows, witnessing
+from dwd.namespace.awaited_segments import find_dead
 from dwd.namespace.commands import Command, FileData, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.outcomes import Outcome
@@ -49,6 +52,7 @@ from dwd.wire.region_messages import (
     TellAcked,
 )
 
+_log = logging.getLogger("dwd")
 _COUNTED_MAX: Final = 2048  # rows that are looked at to say how much is lacking; more are estimated
 _SAMPLED_MAX: Final = 256  # likewise, for each answer
 _COUNTED_BYTES_MAX: Final = 4 * MIB  # of those rows
@@ -247,13 +251,15 @@ class Feeding:
         segment = operation.segment
         if segment is None:
             return b""
-        current = self._metadata.state.find_segment(segment.id)
+        state = self._metadata.state
+        current = state.find_segment(segment.id) or find_dead(state, segment.id)
         if current is not None:
             try:
                 return await self._segments.read(current, 0, current.length)
             except SegmentLost:
-                if self._metadata.state.find_segment(segment.id) is not None:
+                if state.find_segment(segment.id) is not None:
                     raise
+        _log.warning("segment %016x is gone, and a region gets what stands in its files now", segment.id)
         return await self._as_they_are(operation.files, segment.length)
 
     async def files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:

@@ -3,6 +3,7 @@
 Rules: a brick that is away or fails stops nothing: the segment is forgotten, and its shard there is an orphan once the
 brick is back. A shard is an orphan when no record names this brick for it, nobody writes its segment, and nobody
 moves its shards. What makes it one is durable before it goes. One of a segment without any record is only set aside.
+A dead segment that another region has yet to fetch stays, as long as all such take less room than is left.
 
 In a cluster nobody knows what others have in hand. So garbage is the leader's, and so are shards of a segment that
 has a record, for only a leader moves shards, and what an earlier one decided counts no more (lead.py); one that led
@@ -16,6 +17,7 @@ that a leader forgets while their brick is away are its own to remove later: the
 have missed that brick.
 """
 
+import logging
 from collections.abc import Iterable
 from contextlib import aclosing, suppress
 from typing import Final
@@ -27,6 +29,7 @@ from dwd.model.errors import BrickFault, Overloaded, Unreachable
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, segment_epoch
 from dwd.model.segment import Segment
 from dwd.namespace import keys, records
+from dwd.namespace.awaited_segments import AwaitedSegments
 from dwd.namespace.commands import ForgetSegments
 from dwd.namespace.epochs import epoch_opener, is_over
 from dwd.services.bricks.census import shards_on
@@ -38,9 +41,11 @@ from dwd.services.timing.beats import next_beat
 from dwd.services.timing.leisure import Leisure
 from dwd.services.upkeep.claims import Claims
 
+_log = logging.getLogger("dwd")
 _BATCH: Final = 64  # segments forgotten by one command
 _PERIOD_S: Final = 0.25  # while something is deleted
 _IDLE_S: Final = 1.0  # while nothing is
+_KEPT_REST_S: Final = 0.0002  # for each segment that was kept for a region: twenty times what it took to look at it
 _SWEEP_S: Final = 3600.0  # a brick is swept at least as often
 _LOOK_S: Final = 1.0  # for bricks that came
 _GRACE_S: Final = 60.0  # a later sweep looks twice: none of our rules should be needed to save a shard
@@ -76,6 +81,15 @@ class _Doubtful:
     strays: list[ShardFile]
 
 
+@attrs.define
+class _Kept:
+    """What one pass over the garbage has left for other regions, and what it could not."""
+
+    segments: int = 0
+    bytes: int = 0
+    given_up: int = 0
+
+
 @attrs.frozen
 class GarbageStatus:
     """What was done since the start."""
@@ -96,6 +110,7 @@ class GarbageCollector:
         self._segments = segments
         self._space = space
         self._claims = claims
+        self._awaited = AwaitedSegments(metadata.state)
         self._swept: dict[BrickId, _Swept] = {}
         self._doubtful: dict[BrickId, _Doubtful] = {}
         self._left: set[ShardFile] = set()  # of segments that this node has forgotten as the leader
@@ -109,27 +124,58 @@ class GarbageCollector:
         """Collect for ever: on the leader."""
         while True:
             before = self.segments_removed
-            await self.collect()
+            kept = await self.collect()
+            if kept:
+                await trio.sleep(kept * _KEPT_REST_S)
             await next_beat(_IDLE_S if self.segments_removed == before else _PERIOD_S)
 
     def status(self) -> GarbageStatus:
         """An immutable snapshot."""
         return GarbageStatus(self.segments_removed, self.strays_removed, self.shards_left)
 
-    async def collect(self) -> None:
-        """Remove all garbage that there is."""
-        while batch := self._next_batch():
-            # The command that made it garbage must outlive a power cut before its shards may go.
-            await self._metadata.barrier()
-            removed = [segment.id for segment in batch if await self._remove(segment)]
-            if not removed:
-                return  # all of them are in other hands
+    async def collect(self) -> int:
+        """Remove all garbage that there is; says how many segments were kept for other regions."""
+        if not self._metadata.state.has_garbage:
+            return 0
+        leisure, kept = Leisure(), _Kept()
+        while self._awaited.read_on():
+            await leisure.rest()
+        first = SegmentId(0)
+        while batch := self._batch_from(first):
+            first = SegmentId(batch[-1].id + 1)
+            if unwanted := [segment for segment in batch if not self._keeps(segment, kept)]:
+                await self._collect(unwanted)
+            else:
+                await leisure.rest()
+        if kept.given_up:
+            _log.warning(
+                "for want of room, %d segments are removed that another region has not fetched: until it has caught "
+                "up, it may show zeros or later bytes in their place; do not promote it before",
+                kept.given_up,
+            )
+        return kept.segments
+
+    def _keeps(self, segment: Segment, kept: _Kept) -> bool:
+        """A full volume must get room by removing files, also while a region is away."""
+        if not self._awaited.is_awaited(segment):
+            return False
+        if kept.bytes + segment.length > self._space.room().available:
+            kept.given_up += 1
+            return False
+        kept.segments, kept.bytes = kept.segments + 1, kept.bytes + segment.length
+        return True
+
+    async def _collect(self, batch: list[Segment]) -> None:
+        # The command that made it garbage must outlive a power cut before its shards may go.
+        await self._metadata.barrier()
+        removed = [segment.id for segment in batch if await self._remove(segment)]
+        if removed:
             await self._metadata.perform(ForgetSegments(tuple(removed)))
             self.segments_removed += len(removed)
             self._space.forget()
 
-    def _next_batch(self) -> list[Segment]:
-        rows = self._metadata.state.store.range(*keys.table(b"G"), _BATCH)
+    def _batch_from(self, first: SegmentId) -> list[Segment]:
+        rows = self._metadata.state.store.range(keys.garbage(first), keys.table(b"G")[1], _BATCH)
         return [records.SEGMENT.decode(raw) for _, raw in rows]
 
     async def _remove(self, segment: Segment) -> bool:

@@ -34,7 +34,7 @@ from dwd.namespace.store import Store
 from dwd.namespace.store_memory import MemoryStore
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.consensus.consensus import Consensus
-from dwd.services.files.space import SpaceKeeper
+from dwd.services.files.space import Room, SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.services.upkeep.claims import Claims
@@ -101,6 +101,10 @@ class TrioClock:
 
 class NoSpaceKeeper:
     """What the collector tells that something was freed; there is always room."""
+
+    def room(self) -> Room:
+        """Plenty."""
+        return Room(1 << 40, 1 << 40)
 
     def room_for(self, _: int) -> AbstractContextManager[None]:
         """There is."""

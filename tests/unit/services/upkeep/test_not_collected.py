@@ -10,18 +10,20 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dwd.adapters.brick_directory import BrickDirectory
-from dwd.model.ids import BrickId, SegmentId
-from dwd.namespace.commands import FileData
+from dwd.model.ids import ROOT, BrickId, InodeNumber, SegmentId
+from dwd.namespace.awaited_segments import AwaitedSegments, find_dead
+from dwd.namespace.commands import FileData, Reap, Unlink
 from dwd.namespace.converting import plan_upgrade
-from dwd.namespace.region_commands import FoundRegions
+from dwd.namespace.region_commands import Acked, FoundRegions
 from dwd.ports import DurableStore
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.reading import FileReader
+from dwd.services.files.space import Room
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.segments.segments import new_buffer
 from dwd.services.upkeep.fsck import Findings, Fsck
 from dwd.wire.region_messages import FetchFiles, FetchSegment
-from tests.unit.services.plant import LENGTH, Plant
+from tests.unit.services.plant import LENGTH, NoSpaceKeeper, Plant
 from tests.unit.services.regions.groups import TWO, about
 
 
@@ -58,15 +60,60 @@ async def test_fsck_misses_nothing_that_its_snapshot_named(tmp_path: Path) -> No
     assert findings.total == 0
 
 
-async def test_another_region_gets_bytes_whose_segment_was_collected_since(tmp_path: Path) -> None:
-    """By the command that named the segment, and by the ranges that the snapshot of a whole sync told it of."""
-    plant = Plant(tmp_path)
+def _with_a_region(folder: Path) -> tuple[Plant, Feeding]:
+    plant = Plant(folder)
     plant.do(FoundRegions(b"g" * 16, "r1"))
     plant.do(about(TWO))
+    return plant, Feeding(plant.metadata, plant.segments, FileReader(plant.state, plant.segments), lambda _: 0)
+
+
+def _remove(plant: Plant, name: bytes, number: InodeNumber) -> None:
+    plant.do(Unlink(ROOT, name))
+    plant.do(Reap((number,)))
+
+
+async def test_a_region_gets_the_bytes_of_a_file_that_was_removed_since(tmp_path: Path) -> None:
+    """It shows that file until it hears of the removal. What it has fetched already is not kept for it."""
+    plant, feeding = _with_a_region(tmp_path)
+    old, new = plant.make(b"old"), plant.make(b"new")
+    await plant.write(old)
+    plant.do(Acked(TWO, plant.state.index))
+    unshipped = await plant.write(new)
+    asked = FetchSegment(plant.state.index)
+    _remove(plant, b"old", old)
+    _remove(plant, b"new", new)
+    assert await plant.garbage.collect() == 1
+    assert {segment for _, segment, _ in plant.files()} == {unshipped.id}
+    assert (await feeding.segment(asked))[1] == plant.model[new]
+    plant.do(Acked(TWO, asked.index))
+    assert await plant.garbage.collect() == 0
+    assert not plant.files()
+
+
+async def test_what_was_written_while_garbage_is_collected_is_awaited(tmp_path: Path) -> None:
+    """The outbox was read before its command."""
+    plant, _ = _with_a_region(tmp_path)
+    awaited = AwaitedSegments(plant.state)
+    while awaited.read_on():
+        pass
+    number = plant.make(b"file")
+    segment = await plant.write(number)
+    _remove(plant, b"file", number)
+    dead = find_dead(plant.state, segment.id)
+    assert dead is not None
+    assert awaited.is_awaited(dead)
+
+
+async def test_a_volume_without_room_keeps_nothing_for_a_region(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It says so. The region gets what stands in the file now, by a command as by the ranges of a whole sync."""
+    plant, feeding = _with_a_region(tmp_path)
     number = plant.make(b"file")
     segment = await plant.write(number)
     by_command = FetchSegment(plant.state.index)
     by_ranges = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH)
+    monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: Room(LENGTH - 1, 1 << 30))
     await _repack_and_collect(plant, segment.id)
-    feeding = Feeding(plant.metadata, plant.segments, FileReader(plant.state, plant.segments), lambda _: 0)
+    assert "for want of room, 1 segments" in caplog.text
     assert (await feeding.segment(by_command))[1] == (await feeding.files(by_ranges))[1] == plant.model[number]

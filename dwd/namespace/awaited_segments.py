@@ -1,0 +1,62 @@
+"""Which segments another region has yet to fetch: those that commands in the outbox name, and it has not applied.
+
+Without their bytes it could not show what the home showed at that command (invariant N9), so they are not collected.
+This is derived from the outbox, piece by piece; what is not known yet counts as awaited.
+"""
+
+from collections import OrderedDict
+from typing import Final
+
+from dwd.model.ids import LogIndex, SegmentId
+from dwd.model.segment import Segment
+from dwd.model.units import MIB
+from dwd.namespace import keys, outbox, records
+from dwd.namespace.commands import StoreData
+from dwd.namespace.state import State
+
+_ROWS: Final = 512  # looked at in one piece: some milliseconds
+_BYTES: Final = 4 * MIB  # of those
+_SEGMENTS_MAX: Final = 250_000  # wait: 40 MiB; the outbox is read on when regions have fetched some
+
+
+def find_dead(state: State, number: SegmentId) -> Segment | None:
+    """The record of a segment that no extent points into, and whose shards are still there."""
+    raw = state.store.get(keys.garbage(number))
+    return None if raw is None else records.SEGMENT.decode(raw)
+
+
+class AwaitedSegments:
+    """Of one node; it holds also when that has not looked for long."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._named: OrderedDict[SegmentId, LogIndex] = OrderedDict()  # each with its command, in their order
+        self._known = LogIndex(0)  # the outbox up to here
+
+    def read_on(self) -> bool:
+        """Look at the next commands; whether there may be more."""
+        state, named = self._state, self._named
+        if not state.volume.region:
+            return False
+        shipped = self._shipped
+        while named and next(iter(named.values())) <= shipped:
+            named.popitem(last=False)
+        if len(named) >= _SEGMENTS_MAX:
+            return False
+        rows = list(outbox.shipped(state, max(self._known, shipped), _ROWS, _BYTES))
+        for index, row in rows:
+            if isinstance(row.operation, StoreData) and row.operation.segment is not None:
+                named[row.operation.segment.id] = index
+        self._known = rows[-1][0] if rows else max(self._known, state.index)
+        return bool(rows)
+
+    def is_awaited(self, dead: Segment) -> bool:
+        """Whether a segment that no extent points into may still be asked for."""
+        if not self._state.volume.region:
+            return False
+        return dead.id in self._named or dead.changed > max(self._known, self._shipped)
+
+    @property
+    def _shipped(self) -> LogIndex:
+        """Nobody asks for the bytes of a command up to here: all have it, or it has left the outbox."""
+        return max(outbox.common(self._state), self._state.volume.outbox_after)
