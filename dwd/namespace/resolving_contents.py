@@ -167,6 +167,9 @@ class Writing(Naming):
                         edit.share(number, keys.extent_offset(key), records.EXTENT.decode(old))
                 elif key == keys.inode(number) and old is not None:
                     before = records.INODE.decode(old)
+                elif key == keys.inode(number) and merge_rows.is_by_name(state):
+                    # The file was made for that write. Older versions leave its size, and all nodes must do alike.
+                    before = replace(state.inode(number), size=0, allocated=0)
         edit.finish()
         if before is not None:
             state.change(state.inode(number), size=before.size, allocated=before.allocated)

@@ -73,6 +73,11 @@ def test_what_comes_again_has_lost_its_bytes() -> None:
     run_rough(random.Random(449).randrange, 40)
 
 
+def test_a_write_is_taken_back_for_which_its_file_was_made() -> None:
+    """There is no earlier inode that says how long the file was: it was empty."""
+    run_rough(random.Random(627).randrange, 60)
+
+
 @pytest.mark.parametrize(("play", "seed"), [(run, 2901), (run, 3553), (run_rough, 2070)])
 def test_a_policy_comes_back_with_its_directory(play: Callable[[Choose, int], object], seed: int) -> None:
     """The removal is taken back, and before that the making was: the inode must say again what the policy says."""
