@@ -1,11 +1,12 @@
 """Conflicts as an operator sees and ends them: what two regions changed without knowing of each other.
 
 Rules: whatever ends a conflict is a change like any other, so all regions have it. Nothing is removed before what takes
-its place has the name. Of a file with several names only the one in the conflict is touched.
+its place has the name. Of a file with several names only the one in the conflict is touched. To end one conflict takes
+no other off the list whose file stays.
 """
 
 import errno
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from difflib import unified_diff
 from itertools import islice
@@ -82,17 +83,15 @@ class ConflictOperations:
 
     def list(self, after: str) -> ConflictListReport:
         """Those that nobody has resolved. Raises UnknownConflict: `after` names none."""
-        last = _number(after) if after else InodeNumber(0)
-        found: list[_Found] = []
-        while len(found) <= _LISTED_MAX:
-            rows = list(merge_rows.conflicts(self._state, last, _LOOKED_AT))
-            found += [one for number, record in rows if (one := self._with_files(number, record)) is not None]
-            if len(rows) < _LOOKED_AT:
-                break
-            last = rows[-1][0]
+        found = list(islice(self._open(_number(after) if after else InodeNumber(0)), _LISTED_MAX + 1))
         lost = merge_rows.lost_updates(self._state)
         more = len(found) > _LISTED_MAX
         return ConflictListReport(conflicts=tuple(self._rows(found[:_LISTED_MAX])), more=more, lost_updates=lost)
+
+    def _open(self, last: InodeNumber) -> Iterator[_Found]:
+        while rows := list(merge_rows.conflicts(self._state, last, _LOOKED_AT)):
+            yield from (one for number, record in rows if (one := self._with_files(number, record)) is not None)
+            last = rows[-1][0]
 
     def show(self, conflict: str) -> ConflictReport:
         """One of them. Raises UnknownConflict."""
@@ -147,8 +146,15 @@ class ConflictOperations:
             return None
         if not record.other:
             return _Found(record, kept, None)
-        winner = self._state.find_inode(record.other)
+        holders = (self._state.find_entry(*place) for place in self._wanted(number, record))
+        other = next((one.number for one in holders if one is not None and one.number != number), record.other)
+        winner = self._state.find_inode(other)
         return None if winner is None or not winner.links else _Found(record, kept, winner)
+
+    def _wanted(self, number: InodeNumber, record: ConflictRecord) -> tuple[Place, ...]:
+        """The names that a file lost. What took one may have lost it to a third, or have been chosen against."""
+        contest = merge_rows.contest(self._state, number) if record.kind is ConflictKind.NAME else None
+        return () if contest is None else tuple((parent, wanted) for parent, _, wanted in contest.names)
 
     def _rows(self, found: Iterable[_Found]) -> Iterable[ConflictRow]:
         for one in found:
@@ -215,7 +221,13 @@ class ConflictOperations:
             await self._perform(SettleConflict(found.kept.number))  # where people choose neither can go before that
         for step in steps:
             await self._perform(step)
+        if self._is_open(found.kept.number):  # it has the name now, and what it once lost to is a third that stays
+            await self._perform(SettleConflict(found.kept.number))
         return await self._report(conflict, place, kept, removed=Unlink(*kept) in steps)
+
+    def _is_open(self, number: InodeNumber) -> bool:
+        record = merge_rows.find_conflict(self._state, number)
+        return record is not None and self._with_files(number, record) is not None
 
     def _check(self, step: Rename | Unlink, found: _Found) -> None:
         """Before the first step: a conflict that was settled for a choice that then fails would be listed no more."""
@@ -223,10 +235,24 @@ class ConflictOperations:
         moved = self._state.inode(self._state.entry(step.parent, step.name).number)
         if moved.is_directory or (is_move and (found.winner or found.kept).is_directory):
             raise Refusal("that would remove a directory, or move one: say --keep both, and do that on a mount")
+        self._check_others_stay(step, found)
         try:
             check_not_contested(self._state, step, but=found.kept.number)
         except NamespaceRefusal as refusal:
             raise Refusal("that would remove a version of another conflict, too: resolve that one first") from refusal
+
+    def _check_others_stay(self, step: Rename | Unlink, found: _Found) -> None:
+        """A conflict is over when its winner goes, unless it is about a name that another takes. Raises Refusal."""
+        place = (step.new_parent, step.new_name) if isinstance(step, Rename) else (step.parent, step.name)
+        goes = self._state.entry(*place).number
+        for one in self._open(InodeNumber(0)):
+            if one.kept.number == found.kept.number or one.winner is None or one.winner.number != goes:
+                continue
+            if isinstance(step, Unlink) or place not in self._wanted(one.kept.number, one.record):
+                raise Refusal(
+                    f"that would remove a version of another conflict, too: resolve {one.kept.number:x} first, "
+                    "with --keep winner if its file is not wanted, or else with --keep both"
+                )
 
     def _third(self, take: str, found: _Found) -> Place:
         """The name of the file that is to take the place of both. Raises Refusal."""
@@ -239,7 +265,7 @@ class ConflictOperations:
             raise missing from refusal
         if third is None:
             raise missing
-        if not third.is_regular or third.number in {found.kept.number, found.record.other}:
+        if not third.is_regular or third.number in {found.kept.number, (found.winner or found.kept).number}:
             raise Refusal(f"{take}: that is not a third file")
         if third.realm != found.kept.realm:
             raise Refusal(f"{take}: copy it into the active-active directory first; nothing is renamed into that")

@@ -160,3 +160,50 @@ async def test_a_choice_that_is_refused_leaves_it_listed(path: str, keep: Keep |
     with pytest.raises(Refusal, match=why):
         await _conflicts(eu).resolve(row.id, keep, take)
     assert _conflicts(eu).list("").conflicts == before
+
+
+def _three_ways(kind: str) -> list[Site]:
+    """Each region has written its number to one file, or to its own of one name; the third has the name."""
+    every = sites(3)
+    number = make(every[0], b"f", NOON) if kind == "content" else None
+    exchange(every, NOON)
+    for site in every:
+        now = NOON + site.number
+        site.do(write(number or make(site, b"f", now), 0, b"%d" % site.number), now)
+    exchange(every, NOON + 6)
+    return every
+
+
+def _listed(site: Site) -> dict[str, str]:
+    """The conflicts by their losers; each is with what has the name."""
+    rows = _conflicts(site).list("").conflicts
+    assert all(row.winner is not None and row.winner.path == "/f" for row in rows)
+    return {row.loser: row.id for row in rows}
+
+
+@pytest.mark.parametrize(("first", "second"), [("eu", "us"), ("us", "eu")])
+@pytest.mark.parametrize("keep", ["winner", "loser"])
+async def test_three_files_of_one_name(first: str, second: str, keep: Keep) -> None:
+    """Each loser is set against what has the name, and stays listed whatever is chosen for the other."""
+    eu, _, asia = every = _three_ways("name")
+    wrote = {"eu": b"1", "us": b"2"}
+    await _conflicts(eu).resolve(_listed(eu)[first], keep, "")
+    exchange(every, NOON + 10)
+    chosen = wrote[first] if keep == "loser" else b"3"
+    assert names(asia)[b"f"] == chosen
+    assert sorted(names(asia).values()) == sorted([chosen, wrote[second]])
+    assert set(_listed(asia)) == {second}
+    await _conflicts(eu).resolve(_listed(eu)[second], "loser", "")
+    assert (names(eu), _listed(eu)) == ({b"f": wrote[second]}, {})
+
+
+async def test_three_contents_of_one_file() -> None:
+    """Both conflicts hang on the file that has the name: it is replaced only by the last choice."""
+    eu, _, _ = _three_ways("content")
+    listed, before = _listed(eu), names(eu)
+    with pytest.raises(Refusal, match=f"resolve {listed['us']} first"):
+        await _conflicts(eu).resolve(listed["eu"], "loser", "")
+    assert (_listed(eu), names(eu)) == (listed, before)
+    await _conflicts(eu).resolve(listed["us"], "winner", "")
+    await _conflicts(eu).resolve(listed["eu"], "loser", "")
+    assert (names(eu), _listed(eu)) == ({b"f": b"1"}, {})
