@@ -15,13 +15,14 @@ from typing import Final, TypeVar
 
 from dwd.adapters.certificates import Certified, certified, certified_pem, each_of, is_issued_by
 from dwd.adapters.durable_files import read_small
-from dwd.model.errors import CorruptIdentity, NotTrusted
+from dwd.model.errors import CorruptIdentity, NotTrusted, ShutOut
 from dwd.model.ids import NodeId, VolumeId
 
 _CHANGED: Final = (
     "; a node that was removed before the cluster's authority was changed (`dwd ca rotate`) joins anew, with an empty "
     "folder"
 )
+_UNKNOWN: Final = " (this one was removed there, or is not known there yet)"
 REGIONS_NAME: Final = "regions.dwfs"
 _ContextT = TypeVar("_ContextT", bound=ssl.SSLContext)
 
@@ -191,18 +192,23 @@ def _context(context: _ContextT, authority: Path | bytes, certificate: Path, key
     return context
 
 
-def trust_error(where: str, error: OSError) -> NotTrusted | None:
-    """What the failure of a connection says, if it is a matter of trust."""
+def trust_error(where: str, error: OSError, server_name: str | None = None) -> NotTrusted | None:
+    """What the failure of a connection says, if it is a matter of trust. `server_name`: what was asked for."""
     if not isinstance(error, ssl.SSLError):
         return None
+    is_region = server_name == REGIONS_NAME
+    hint = "" if is_region else _CHANGED
     if isinstance(error, ssl.SSLCertVerificationError):
         return NotTrusted(
-            f"{where}: its certificate is not of this cluster, or not valid now: {error.verify_message}{_CHANGED}"
+            f"{where}: its certificate is not of this cluster, or not valid now: {error.verify_message}{hint}"
         )
     reason = error.reason or ""
     if "UNRECOGNIZED_NAME" in reason:
-        return NotTrusted(f"{where} knows of no other region: it is in no group, or was taken out of it")
-    if "ALERT" in reason and ("CERTIFICATE" in reason or "UNKNOWN_CA" in reason or "DECRYPT" in reason):
+        return ShutOut(f"{where} knows of no other region{_UNKNOWN}")
+    is_unknown = "ALERT" in reason and ("UNKNOWN_CA" in reason or "DECRYPT" in reason)
+    if is_unknown and is_region:
+        return ShutOut(f"{where} does not know this region's authority{_UNKNOWN}")
+    if is_unknown or ("ALERT" in reason and "CERTIFICATE" in reason):
         said = reason.replace("_", " ").lower()
-        return NotTrusted(f"{where} does not accept this node's certificate: {said}{_CHANGED}")
+        return NotTrusted(f"{where} does not accept this node's certificate: {said}{hint}")
     return None

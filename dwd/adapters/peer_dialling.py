@@ -125,4 +125,5 @@ async def _greet(stream: TlsStream, credentials: Credentials, purpose: Purpose) 
             if answers:
                 return check_welcome(answers[0].body)
     except OSError as error:
-        raise trust_error(stream.remote, error) or Unreachable(f"{stream.remote}: {error.strerror}") from error
+        distrust = trust_error(stream.remote, error, credentials.server_name)
+        raise distrust or Unreachable(f"{stream.remote}: {error.strerror}") from error

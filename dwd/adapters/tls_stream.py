@@ -84,7 +84,8 @@ class TlsStream:
             if self._dialled is not None:
                 self._credentials.check_peer(self._socket, self._dialled)
         except OSError as error:
-            raise trust_error(self.remote, error) or Unreachable(f"{self.remote}: {error.strerror}") from error
+            distrust = trust_error(self.remote, error, self._credentials.server_name)
+            raise distrust or Unreachable(f"{self.remote}: {error.strerror}") from error
         except trio.TooSlowError as error:
             raise Unreachable(f"{self.remote}: it has not answered for {SHAKE_S_MAX:.0f} s") from error
         except NotTrusted as refusal:

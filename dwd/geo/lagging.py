@@ -52,12 +52,14 @@ class Probes:
     """The last questions to a region that are answered at once."""
 
     is_one_way: bool = False  # it has reached us between our last two tries to reach it, both in vain
+    is_shut_out: bool = False  # it has said that it does not know us, and has answered nothing since
     _has_called: bool = False  # since the last
     _took: deque[float | None] = attrs.field(factory=lambda: deque(maxlen=_PROBES_MAX))
 
     def note(self, seconds: float | None) -> None:
         """How long one took; None: it was not answered."""
         self.is_one_way = self._has_called and seconds is None and list(self._took)[-1:] == [None]
+        self.is_shut_out = self.is_shut_out and seconds is None
         self._has_called = False
         self._took.append(seconds)
 

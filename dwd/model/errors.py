@@ -197,6 +197,12 @@ class NotTrusted(Refusal):
     errno = errno.EPERM
 
 
+class ShutOut(NotTrusted):
+    """Another region does not know this one's authority: this one was removed, or has only just joined."""
+
+    code = "shut-out"
+
+
 class NotAMember(Refusal):
     """A node was removed from the cluster, or belongs to another one."""
 

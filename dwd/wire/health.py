@@ -82,6 +82,10 @@ REGION_AWAY: Final = _code(
     "REGION_AWAY", Severity.WARNING, "nothing comes from another region",
     "See whether its nodes run and can be reached; `dwd region ls` says why. If it is lost: `dwd region promote`.",
 )  # fmt: skip
+REGION_REMOVED: Final = _code(
+    "REGION_REMOVED", Severity.ERROR, "this region seems to have been removed from its group",
+    "Ask `dwd region ls` in another region. If so: `dwd region promote` here, then `dwd region remove --force` each.",
+)  # fmt: skip
 REGION_LAGS: Final = _code(
     "REGION_LAGS", Severity.WARNING, "what was changed in one region has not come to another for a while",
     "`dwd region ls` says how much it is; see to the link, and to the room there.",
@@ -184,7 +188,7 @@ CODES: Final = MappingProxyType(
         code.name: code
         for code in (
             *(NO_LEADER, NODE_REMOVED, NODE_RECOVERING, NODE_UNREACHABLE, REPLICAS_DIFFER, SNAPSHOT_FAILED, CLOCK_SKEW),
-            *(ROTATION_WAITS, REGION_AWAY, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
+            *(ROTATION_WAITS, REGION_AWAY, REGION_REMOVED, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(FEW_DOMAINS, SETTING_UNMET),

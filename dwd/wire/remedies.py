@@ -52,6 +52,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "reply-too-large": "Ask for less.",
         "segment-lost": "Put the missing bricks back: too few shards are readable.",
         "shard-missing": "Run `dwd fsck`; what the brick lacks is computed from the other shards.",
+        "shut-out": "`dwd region ls` in the other region says whether this one is still in the group.",
         "stalled": "`dwd heal status` says what it waits for; it goes on by itself once that is mended.",
         "still-flushing": "Keep the daemon running until the mount's process has ended; see `dwfs.log`.",
         "writes-lost": "`dwfs.log` names the inodes (`find -inum`) and the cause; mend that, and write them again.",

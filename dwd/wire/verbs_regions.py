@@ -112,6 +112,6 @@ REGION_SYNC: Final = Verb(
     RegionSyncRequest, RegionReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip
 REGION_REMOVE: Final = Verb(
-    "region remove", "take a region out of the group for good; its volume goes on by itself",
+    "region remove", "take a region out of the group for good; its volume keeps what it has",
     RegionRemoveRequest, RegionReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip

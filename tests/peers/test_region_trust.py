@@ -14,7 +14,7 @@ from dwd.adapters.joining import ask_to_enter
 from dwd.adapters.peer_dialling import Whom, dial
 from dwd.adapters.region_links import RegionLinks
 from dwd.codec.join_token import JoinToken
-from dwd.model.errors import BadToken, DwError, NotTrusted, Unreachable
+from dwd.model.errors import BadToken, DwError, NotTrusted, ShutOut, Unreachable
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace.records import RegionRecord
@@ -176,3 +176,13 @@ def test_an_authority_that_cannot_be_read_changes_nothing(two: Two) -> None:
         two.credentials.trust_regions({OTHER: b"no certificate"})
     der = certificates.der_of((two.there.folders[ONE].path / "node.pem").read_bytes())
     assert two.credentials.trusts(der, OTHER)
+
+
+async def test_a_region_that_was_removed_of_three_is_shut_out(two: Two, tmp_path: Path) -> None:
+    """The authority of the third still counts, so it is TLS that says no; no rotation is to blame."""
+    third = VolumeId(b"x" * 16)
+    two.credentials.trust_regions({third: Cluster(tmp_path / "third", third).issuer.ca})
+    async with serving(two.here, ONE, two.credentials) as one:
+        failure = await refusal(one, two.caller(), Purpose.REGION)
+    assert isinstance(failure, ShutOut)
+    assert "ca rotate" not in str(failure)

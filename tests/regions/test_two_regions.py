@@ -99,6 +99,18 @@ def _sync_and_remove(home: Site, away: Site, third: Site) -> None:
     wait_until(lambda: away.rows().keys() == {"home", "away"}, "all know that it is gone", 30)
 
 
+def test_a_region_that_was_removed_says_so(two: tuple[Site, Site]) -> None:
+    """And what it advises lets its volume go on by itself."""
+    home, away = two
+    wait_until(lambda: "all of region 1 is here" in away.log, "it follows", 30)
+    home.ask("region remove", "away", "--force", "--yes")
+    wait_until(lambda: "was removed there" in away.rows()["home"].problem, "it finds out", 30)
+    away.ask("region promote")
+    away.ask("region remove", "home", "--force", "--yes")
+    assert away.rows().keys() == {"away"}
+    (away.mount() / "alone").write_bytes(b"written")
+
+
 def test_whatever_is_cut_or_killed_nothing_is_lost(two: tuple[Site, Site]) -> None:
     """Files are written without a pause, while the wire is cut, and either daemon killed."""
     home, away = two

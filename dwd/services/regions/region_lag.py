@@ -29,6 +29,10 @@ from dwd.wire.reports_regions import RegionListReport, RegionRow, RegionState
 _AWAY_S: Final = 15.0  # before it is a finding
 _HELD_S: Final = 5.0  # before it is said that its changes wait for those of another
 _PATHS_TOLD: Final = 3  # in a finding
+_REMOVED: Final = (
+    "this region seems to have been removed, and what is written here stays here. If `dwd region ls` in another region "
+    "does not list it: `dwd region promote` here, then `dwd region remove --force` each of the others"
+)
 
 
 @attrs.define(eq=False)
@@ -69,7 +73,8 @@ class RegionLag:
                 )
             if row.state == "away" and row.lag_seconds > _AWAY_S:
                 text = f"nothing has come from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
-                yield Symptom(health.REGION_AWAY, f"region {row.name}", text)
+                code = health.REGION_REMOVED if self._has_removed_us(RegionId(row.id)) else health.REGION_AWAY
+                yield Symptom(code, f"region {row.name}", text)
             if row.state != "paused" and row.lag_commands and row.lag_seconds > self.target.seconds:
                 text = f"{row.lag_commands} changes have not crossed to or from region {row.name} yet"
                 times = f"the oldest for {row.lag_seconds:.0f} s; the target is {self.target.seconds:g} s"
@@ -78,6 +83,14 @@ class RegionLag:
                 text = f"region {row.name} takes no change of this one, whose stamps are {ahead_s:.0f} s ahead"
                 advice = "a clock here was wrong; if that is too long to wait, this region has to join anew"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}: {advice}")
+
+    def _has_removed_us(self, region: RegionId) -> bool:
+        """As it seems: nobody tells one that was removed. While another answers, we may only not be known there yet."""
+        if not self.probes.get(region, Probes()).is_shut_out:
+            return False
+        every = region_rows.regions(self.regions.metadata.state)
+        pulled = (self.replicating.progress.get(one.id) for one in every if one.standing is RegionStanding.ACTIVE)
+        return all(one.problem for one in pulled if one is not None)
 
     def _ahead_s(self) -> float:
         """Of our stamps, if others refuse them. Changes from the future have no age, so no lag tells of them."""
@@ -127,6 +140,8 @@ class RegionLag:
         theirs = lacking(state, region.acked)
         rpo_s = max(0.0, (self.clock.now_ns() - theirs.since_ns) / NS_PER_S) if theirs.commands else 0.0
         commands, size, stale_s, problem = self._lacking_here(region)
+        if problem and self._has_removed_us(region.id):
+            problem = f"{problem}: {_REMOVED}"
         probes = self.probes.get(region.id, Probes())
         return RegionRow(
             id=region.id,

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from dwd.geo.lagging import Probes
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NotAMember, NotTrusted, Unreachable
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NotAMember, NotTrusted, ShutOut, Unreachable
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace import region_rows
@@ -106,6 +106,9 @@ class RegionNews:
             reply, _ = await self._calls.ask(region, AskRegions(self._all()), _ANSWER_S_MAX)
         except Unreachable:
             self.probes[region].note(None)
+            raise
+        except ShutOut:
+            self.probes[region].is_shut_out = True
             raise
         self.probes[region].note(trio.current_time() - asked)
         return reply

@@ -1,20 +1,30 @@
 """What is said of a region whose changes come late, or are refused."""
 
+from types import SimpleNamespace
+from typing import cast
+
 import pytest
 import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from dwd.geo.lagging import Staleness
+from dwd.model.errors import ShutOut, Unreachable
 from dwd.model.ids import SessionId
-from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import OpenSession
 from dwd.namespace.realms import shown
+from dwd.ports import RegionCalls
 from dwd.services.regions.region_lag import RegionLag
+from dwd.services.regions.region_news import RegionNews
+from dwd.services.regions.region_pulling import Progress
+from dwd.services.regions.replicating import Replicating
 from dwd.wire import health
+from dwd.wire.region_messages import KnownRegions
 from tests.unit.namespace.sites import enter, found
-from tests.unit.services.regions.groups import regions_of
+from tests.unit.services.regions.groups import THREE, TWO, group, nothing, regions_of
 from tests.unit.services.regions.region_world import TrioClock, running
 
 
@@ -90,3 +100,29 @@ async def test_the_share_of_changes_that_came_in_time(
         (row,) = lag.report("one").regions
         assert (row.arrived, row.arrived_in_time, row.in_time_share) == (4, 3, 0.75)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_region_that_seems_to_have_been_removed(autojump_clock: MockClock) -> None:
+    """Not while another answers: one that has just joined is not known everywhere at once."""
+    progress = {one: Progress(Staleness(trio.current_time())) for one in (TWO, THREE)}
+    replicating = cast("Replicating", SimpleNamespace(progress=progress))
+    regions, failures = regions_of(group(TWO, THREE)), {TWO: ShutOut("unknown"), THREE: Unreachable("silent")}
+
+    async def ask(region: RegionId, *_: object) -> tuple[KnownRegions, bytes]:
+        if region in failures:
+            raise failures[region]
+        return KnownRegions(()), b""
+
+    news = RegionNews(regions, cast("RegionCalls", SimpleNamespace(ask=ask)), nothing, lambda _: nothing())
+    lag = RegionLag(regions, replicating, TrioClock(), lambda: True, tuple, news.probes, LagTarget())
+    progress[TWO].problem = "unknown"
+    with trio.move_on_after(16):
+        await news.run()
+    assert [one.code for one in lag.symptoms()] == [health.REGION_AWAY]
+    progress[THREE].problem = "silent"
+    assert [one.code for one in lag.symptoms()] == [health.REGION_REMOVED, health.REGION_AWAY]
+    assert "`dwd region promote` here" in lag.report("r2").regions[0].problem
+    del failures[TWO]
+    with trio.move_on_after(1):
+        await news.run()
+    assert {one.code for one in lag.symptoms()} == {health.REGION_AWAY}
