@@ -61,7 +61,7 @@ class GeoFailoverRequest(Request, frozen=True, kw_only=True):
 
 REGION_PROMOTE: Final = Verb(
     "region promote", "make this region the home of everything, or of a directory",
-    PromoteRequest, PromoteReport, Permission.OWN, AuditClass.CHANGE,
+    PromoteRequest, PromoteReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
 GEO_LS: Final = Verb(
     "geo ls", "every directory with a home, mode or level of its own",

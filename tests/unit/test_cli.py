@@ -8,6 +8,7 @@ import threading
 import types
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -15,6 +16,7 @@ import pytest
 import trio
 
 from dwd import cli
+from dwd.adapters.admin_client import open_admin
 from dwd.adapters.unix_listening import open_listener, peer_of
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.config import ServeOptions
@@ -32,6 +34,7 @@ from dwd.wire.reports import (
     StopReport,
     VersionReport,
 )
+from dwd.wire.reports_regions import PromoteReport
 from dwd.wire.verbs import (
     FSCK,
     STATISTICS,
@@ -44,6 +47,7 @@ from dwd.wire.verbs import (
     VersionRequest,
 )
 from dwd.wire.verbs_cluster import READ_LEVEL
+from dwd.wire.verbs_geo import REGION_PROMOTE, PromoteRequest
 
 TOP = Path(__file__).parents[2]
 PATIENCE = Patience(lambda: "")
@@ -358,3 +362,16 @@ def test_a_daemon_that_does_not_end_is_reported(
     with daemon(tmp_path, (serve_verb(STOP, stopped),)):
         assert cli.main(["stop", "--data", str(tmp_path)]) == 5
     assert f"process {os.getpid()}" in capsys.readouterr().err
+
+
+def test_a_promotion_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The daemon waits longer for the home's last changes than the command line bears silence."""
+
+    async def promote(_request: PromoteRequest, _: ShowProgress) -> PromoteReport:
+        await trio.sleep(1.3)
+        return PromoteReport(realms=(), dry_run=False, warning="")
+
+    monkeypatch.setattr("dwd.gateways.admin.HEARTBEAT_S", 0.0)
+    monkeypatch.setattr(cli, "open_admin", partial(open_admin, answer_s=1))
+    with daemon(tmp_path, (serve_verb(REGION_PROMOTE, promote),)):
+        assert cli.main(["region", "promote", "--json", "--data", str(tmp_path)]) == 0
