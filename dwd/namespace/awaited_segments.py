@@ -34,7 +34,7 @@ class AwaitedSegments:
         self._known = LogIndex(0)  # the outbox up to here
 
     def read_on(self) -> bool:
-        """Look at the next commands; whether there may be more."""
+        """Look at the next commands; whether there are more."""
         state, named = self._state, self._named
         if not state.volume.region:
             return False
@@ -47,8 +47,9 @@ class AwaitedSegments:
         for index, row in rows:
             if isinstance(row.operation, StoreData) and row.operation.segment is not None:
                 named[row.operation.segment.id] = index
-        self._known = rows[-1][0] if rows else max(self._known, state.index)
-        return bool(rows)
+        is_all = not rows or rows[-1][0] == outbox.last(state)  # by the next piece a busy volume would have more
+        self._known = max(self._known, state.index) if is_all else rows[-1][0]
+        return not is_all
 
     def is_awaited(self, dead: Segment) -> bool:
         """Whether a segment that no extent points into may still be asked for."""

@@ -2,10 +2,9 @@
 
 Rules: nothing is given that a power cut could take back. Any node answers, from a state that misses nothing. A
 segment that has died since its command is kept for this; only if it had to go all the same, the bytes that stand in its
-files now take their place: commands that follow say the same.
-While changes wait for other regions, those may have several questions wait here, and small
-segments go with their commands (ADR 26). While much is left to give they may ask ahead, so that the link does not rest
-(ADR 28). Neither where the rate is limited.
+files now take their place: commands that follow say the same. While changes wait for other regions, those may have
+several questions wait here, and small segments go with their commands (ADR 26). While much is left to give they may ask
+ahead, so that the link does not rest (ADR 28). Neither where the rate is limited.
 """
 
 import logging
@@ -25,6 +24,7 @@ from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo,
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
+from dwd.model.segment import Segment
 from dwd.model.units import MIB
 from dwd.namespace import merging, outbox, region_rows, witnessing
 from dwd.namespace.awaited_segments import find_dead
@@ -257,10 +257,15 @@ class Feeding:
             try:
                 return await self._segments.read(current, 0, current.length)
             except SegmentLost:
-                if state.find_segment(segment.id) is not None:
+                if state.find_segment(segment.id) is not None or self._may_come_back(current):
                     raise
         _log.warning("segment %016x is gone, and a region gets what stands in its files now", segment.id)
         return await self._as_they_are(operation.files, segment.length)
+
+    def _may_come_back(self, dead: Segment) -> bool:
+        """Whether a brick of it is only away. Nobody heals a dead segment: else the feed would wait for ever."""
+        bricks = self._segments.brick_set
+        return any(number in bricks.records() and number not in bricks.online() for number in dead.bricks)
 
     async def files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
         """Ranges of files as they are now. Raises BadRequest, SegmentLost, Unreachable."""

@@ -10,7 +10,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dwd.adapters.brick_directory import BrickDirectory
+from dwd.model.errors import SegmentLost
 from dwd.model.ids import ROOT, BrickId, InodeNumber, SegmentId
+from dwd.model.topology import Standing
 from dwd.namespace.awaited_segments import AwaitedSegments, find_dead
 from dwd.namespace.commands import FileData, Reap, Unlink
 from dwd.namespace.converting import plan_upgrade
@@ -88,6 +90,22 @@ async def test_a_region_gets_the_bytes_of_a_file_that_was_removed_since(tmp_path
     plant.do(Acked(TWO, asked.index))
     assert await plant.garbage.collect() == 0
     assert not plant.files()
+
+
+async def test_a_region_waits_for_bricks_that_are_away_but_not_for_ever(tmp_path: Path) -> None:
+    """Zeros in the place of bytes are the last resort."""
+    plant, feeding = _with_a_region(tmp_path)
+    number = plant.make(b"file")
+    await plant.write(number)
+    asked = FetchSegment(plant.state.index)
+    _remove(plant, b"file", number)
+    for brick in (1, 2, 3):
+        await plant.hide(brick)
+    with pytest.raises(SegmentLost):
+        await feeding.segment(asked)
+    for brick in (1, 2, 3):
+        plant.stand(brick, Standing.REMOVED)
+    assert (await feeding.segment(asked))[1] == bytes(LENGTH)
 
 
 async def test_what_was_written_while_garbage_is_collected_is_awaited(tmp_path: Path) -> None:
