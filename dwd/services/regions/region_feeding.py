@@ -25,6 +25,7 @@ from dwd.model.ids import LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
 from dwd.model.segment import Segment
+from dwd.model.topology import Standing
 from dwd.model.units import MIB
 from dwd.namespace import merging, outbox, region_rows, witnessing
 from dwd.namespace.awaited_segments import find_dead
@@ -264,8 +265,8 @@ class Feeding:
 
     def _may_come_back(self, dead: Segment) -> bool:
         """Whether a brick of it is only away. Nobody heals a dead segment: else the feed would wait for ever."""
-        bricks = self._segments.brick_set
-        return any(number in bricks.records() and number not in bricks.online() for number in dead.bricks)
+        away = (self._metadata.state.find_brick(one) for one in dead.bricks if one not in self._segments.bricks)
+        return any(one is not None and one.standing is not Standing.REMOVED for one in away)
 
     async def files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
         """Ranges of files as they are now. Raises BadRequest, SegmentLost, Unreachable."""
