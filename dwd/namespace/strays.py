@@ -15,12 +15,12 @@ from dwd.namespace.state import State
 
 
 def unshipped(state: State, realm: RealmRecord) -> Iterator[tuple[LogIndex, OutboxRecord]]:
-    """Every command of ours that the new home never had, in order, as far as the outbox reaches back."""
-    if realm.stray is None:
-        return
-    for index, row in outbox.shipped(state, realm.stray, 0, state.volume.outbox_bytes + 1):
-        if row.realm == realm.id:
-            yield index, row
+    """Every command of ours that the new home never had, in order, as far as the outbox reaches back.
+
+    Also those of other realms: a row says where its first file was then, and that may have been set apart since.
+    """
+    if realm.stray is not None:
+        yield from outbox.shipped(state, realm.stray, 0, state.volume.outbox_bytes + 1)
 
 
 def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:

@@ -221,7 +221,7 @@ class RealmSettings:
     async def _take_over(self, realm: RealmRecord) -> str:
         """Returns what whoever asked should know."""
         try:
-            self._check_not_paused(realm.home)
+            self._check_followed(realm.home)
             closed, _ = await self.calls.ask(realm.home, CloseRealm(realm.id, realm.epoch), _ANSWER_S_MAX)
         except Overloaded:
             raise
@@ -240,11 +240,11 @@ class RealmSettings:
         await self._put(replace(shown(now), home=self.regions.me, epoch=now.epoch + 1, closed=False, voters=()))
         return warning
 
-    def _check_not_paused(self, home: RegionId) -> None:
+    def _check_followed(self, home: RegionId) -> None:
         """If it were asked it would take no more changes, and its last ones would never come: nobody could write."""
         record = region_rows.find_region(self.regions.metadata.state, home)
-        if record is not None and record.standing is RegionStanding.PAUSED:
-            raise RegionRefused("it is paused here")
+        if record is not None and record.standing is not RegionStanding.ACTIVE:
+            raise RegionRefused("it is paused here" if record.is_present else "it was removed here")
 
     async def _until_here(self, home: RegionId, upto: LogIndex) -> None:
         state = self.regions.metadata.state

@@ -75,7 +75,7 @@ class StrayKeeping:
             await self._fill(name, found, region)
 
     async def _keep(self, realm: RealmRecord) -> None:
-        name = f"realm-{realm.id}-epoch-{realm.epoch}"
+        name = f"realm-{realm.id}-epoch-{realm.epoch}-region-{realm.home}"  # two may have taken over at one epoch
         if await trio.to_thread.run_sync(self.files.has, name):
             return
         found = await self.snapshots.ask(lambda state, _: _strays(state, realm.id))

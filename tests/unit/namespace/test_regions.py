@@ -305,6 +305,20 @@ def test_a_file_that_was_only_read_is_no_stray(pair: tuple[Site, Site]) -> None:
     assert strays.to_keep(one.state, record(one)) == {written.number}
 
 
+def test_a_stray_is_kept_when_its_directory_was_set_apart_behind_it(pair: tuple[Site, Site]) -> None:
+    """Its rows in the outbox name one realm, its inode another: neither kept it."""
+    one, two = pair
+    folder = one.make(b"d", DIRECTORY)
+    ship(one, two)
+    file = one.make(b"lost", parent=folder.number)
+    one.write(file.number, 0, b"mine")
+    one.do(PutRealm(next_realm(one.state), folder.number, one.region, 1))
+    take_over(two)
+    ship(two, one)
+    assert strays.to_keep(one.state, record(one)) == set()
+    assert strays.to_keep(one.state, record(one, one.inode(file.number).realm)) == {file.number}
+
+
 def test_others_get_the_rest_from_the_new_home(pair: tuple[Site, Site]) -> None:
     """The old one is gone for good: only what is lacking is sent."""
     one, two = pair

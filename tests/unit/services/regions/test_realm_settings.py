@@ -99,17 +99,18 @@ async def test_a_path_that_is_no_realm() -> None:
     assert [one.path for one in (await realms.promote("", "/d", force=False, dry_run=True)).realms] == ["/d"]
 
 
-async def test_a_home_that_is_paused_here_is_passed_over() -> None:
+@pytest.mark.parametrize("standing", [RegionStanding.PAUSED, RegionStanding.REMOVED])
+async def test_a_home_that_is_not_followed_is_passed_over(standing: RegionStanding) -> None:
     """Asked, it would close for a region that takes nothing from it."""
     volume = group(TWO, THREE)
     region_rows.put_realm(volume.state, replace(region_rows.realms(volume.state)[ROOT_REALM], home=TWO))
     home = region_rows.find_region(volume.state, TWO)
     assert home is not None
-    region_rows.put_region(volume.state, replace(home, standing=RegionStanding.PAUSED))
+    region_rows.put_region(volume.state, replace(home, standing=standing))
     nobody = cast("RegionCalls", None)
     report = await RealmSettings(regions_of(volume), nobody).promote("", "", force=False, dry_run=False)
     assert report.realms[0].home == "r1"
-    assert "it is paused here" in report.warning
+    assert f"{standing.name.lower()} here" in report.warning
 
 
 async def test_who_takes_over_waits_only_for_what_is_shipped() -> None:

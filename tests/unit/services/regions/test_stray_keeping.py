@@ -1,0 +1,52 @@
+"""What a new home never had is copied aside, once for each taking over."""
+
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, cast
+
+from dwd.adapters.kept_files import KeptFiles
+from dwd.services.files.reading import FileReader
+from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions.stray_keeping import StrayKeeping
+from tests.unit.namespace.sites import Site, copy_of, enter, found, ship, sync
+from tests.unit.namespace.test_regions import take_over
+from tests.unit.services.regions.region_world import Region, World
+
+if TYPE_CHECKING:
+    from dwd.services.consensus.consensus import Consensus
+
+
+async def _nothing(*_: object) -> None:
+    """There is nothing to wait for."""
+
+
+async def _follow(site: Site, home: Site, data: Path) -> None:
+    """Hear of a new home, keep what it lacks, and have all of it."""
+    consensus = cast("Consensus", SimpleNamespace(flush=_nothing, reads=SimpleNamespace(barrier=_nothing)))
+    snapshots = Snapshots(consensus, lambda: nullcontext(copy_of(site.state).store))
+    reader = FileReader(site.state, Region(site, World()).segments)
+    ship(home, site)
+    await StrayKeeping(snapshots, reader, site.state, KeptFiles(data)).keep(home.region)
+    assert sync(home, site)
+
+
+async def test_two_that_took_over_at_one_epoch_have_a_folder_each(tmp_path: Path) -> None:
+    """The folder for the first was taken for that of the second: what came from the first went without a copy."""
+    one = found()
+    two = enter("two", [one])
+    three = enter("three", [one, two])
+    assert sync(one, two)
+    assert sync(one, three)
+    one.make(b"of one")
+    take_over(two)
+    take_over(three)
+    two.make(b"of two")
+    await _follow(one, two, tmp_path)
+    await _follow(one, three, tmp_path)
+    assert one.view() == three.view()
+    assert _kept(tmp_path) == [["of one"], ["of two"]]
+
+
+def _kept(data: Path) -> list[list[str]]:
+    return [[file.name for file in Path(folder).iterdir()] for folder in KeptFiles(data).names()]
