@@ -1,6 +1,6 @@
 """DATA/unshipped: what this region had changed and another never had, when that became the home of it.
 
-unshipped/REALM-EPOCH-HOME/path...    plain files, as they were at their paths; a folder in the making has `.new` behind it
+unshipped/REALM-EPOCH-HOME/path...    plain files, at their paths; a folder in the making has `.new` behind it
 unshipped/region-N-differed-DIGEST/path...    the same of files that a comparison has found to differ from the home's
 
 Rules: a folder appears whole, by one rename, its files durable before. What an operator does with it is his affair:

@@ -40,6 +40,7 @@ class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
     left_out: int = 0  # files and directories that changed while they were compared
     differing: int = 0  # those that were not here as there
     differing_paths: tuple[str, ...] = ()  # the first ten of them
+    applied: int | None = None  # the index of its log up to which we have its changes; None: not known, or a mixture
 
 
 class RegionListReport(Report, frozen=True, kw_only=True):

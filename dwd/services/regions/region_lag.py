@@ -157,6 +157,7 @@ class RegionLag:
             limits=shown(region.limits),
             witness=region.witness,
             rpo_seconds=rpo_s,
+            applied=None if region.torn else region.applied,
             round_trip_ms=round(1000 * probes.round_trip_s, 1),
             loss=round(probes.loss, 2),
             one_way=bool(problem) and probes.is_one_way,

@@ -23,7 +23,7 @@ from dwd.services.regions.region_pulling import Progress
 from dwd.services.regions.replicating import Replicating
 from dwd.wire import health
 from dwd.wire.region_messages import KnownRegions
-from tests.unit.namespace.sites import enter, found
+from tests.unit.namespace.sites import enter, found, ship, sync
 from tests.unit.services.regions.groups import THREE, TWO, group, nothing, regions_of
 from tests.unit.services.regions.region_world import TrioClock, running
 
@@ -126,3 +126,20 @@ async def test_a_region_that_seems_to_have_been_removed(autojump_clock: MockCloc
     with trio.move_on_after(1):
         await news.run()
     assert {one.code for one in lag.symptoms()} == {health.REGION_AWAY}
+
+
+async def test_it_is_shown_which_region_has_more_of_a_home() -> None:
+    """When that is lost neither knows what it lacks, and at level quorum only one may have what was acknowledged."""
+    one = found()
+    two = enter("two", [one])
+    three = enter("three", [one, two])
+    assert sync(one, two)
+    assert sync(one, three)
+    one.make(b"acknowledged")
+    ship(one, three)
+    idle = cast("Replicating", SimpleNamespace(progress={}))
+    lags = (
+        RegionLag(regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget()) for site in (two, three)
+    )
+    less, more = (row.applied or 0 for lag in lags for row in lag.rows() if row.id == one.region)
+    assert 0 < less < more
