@@ -30,6 +30,7 @@ from dwd.model.units import MIB
 from dwd.namespace.commands import Link, MakeNode, SetXattr, StoreData
 from dwd.namespace.lease_commands import TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
+from dwd.namespace.realms import as_told
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.services.files.mounts import Mount
 from dwd.services.segments.segments import PAYLOAD_SLACK
@@ -321,14 +322,15 @@ class MountConnection:
             check_room(self._services, mount.session, request)
 
         def done(outcome: Outcome) -> None:
+            state = self._services.metadata.state
             if request.stamp:
                 self._foreseen.ended()
             if isinstance(request.operation, TakeLease) and isinstance(outcome, Done):
-                self._answer(frame.correlation, granted(self._services.metadata.state, LeaseId(outcome.value)))
+                self._answer(frame.correlation, granted(state, LeaseId(outcome.value)))
             elif self._services.levels.is_far(outcome):
                 self._start(frame, self._answer_far(outcome, wire.Changed(outcome)))
             else:
-                self._answer(frame.correlation, changed(outcome))
+                self._answer(frame.correlation, changed(as_told(state, request.operation, outcome)))
 
         self._services.mounts.recalling.submit(
             request.operation,

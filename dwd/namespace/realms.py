@@ -22,6 +22,7 @@ from dwd.namespace import keys, outbox, records, region_rows
 from dwd.namespace.commands import (
     Link,
     MakeNode,
+    Operation,
     RemoveDirectory,
     RemoveXattr,
     Rename,
@@ -31,10 +32,12 @@ from dwd.namespace.commands import (
     StoreData,
     Unlink,
 )
-from dwd.namespace.outcomes import Done
+from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Confirm, PutRealm, SettleConflict
 from dwd.namespace.state import State
+
+_ACROSS = Refused(errno.EXDEV)
 
 
 def touched(operation: Shippable) -> tuple[InodeNumber, ...]:  # noqa: PLR0911 - one line a command
@@ -95,6 +98,16 @@ def check_one_realm(state: State, operation: Shippable) -> RealmId:
     if len(region_rows.realms(state)) > 1:
         _check_no_root(state, operation)
     return realm
+
+
+def as_told(state: State, operation: Operation, outcome: Outcome) -> Outcome:
+    """An outcome as a program is to hear it: what has gone is in no other realm, though check_one_realm() says so.
+
+    That is not mended in apply(), for replicas of an older version must come to the same outcomes.
+    """
+    if outcome != _ACROSS or not isinstance(operation, Rename | Link):
+        return outcome
+    return Refused(errno.ENOENT) if None in map(state.find_inode, touched(operation)) else outcome
 
 
 def _check_no_root(state: State, operation: Shippable) -> None:

@@ -30,7 +30,7 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.lease_commands import ReturnLeases, TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
-from dwd.namespace.realms import may_change
+from dwd.namespace.realms import as_told, may_change
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.ports import RegionCalls
 from dwd.services.files.storing import FileWriter
@@ -146,7 +146,8 @@ class ChangesOfOthers:
                 answered=request.answered,
             )
 
-        return await self._answer(await self._told(submit))
+        outcome = await self._told(submit)
+        return await self._answer(as_told(self.metadata.state, request.operation, outcome))
 
     async def store(self, region: RegionId, request: StoreThere) -> ChangedThere:
         """Bytes of one."""

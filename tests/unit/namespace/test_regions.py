@@ -21,7 +21,7 @@ from dwd.namespace.commands import (
     StoreData,
     Unlink,
 )
-from dwd.namespace.outcomes import Done
+from dwd.namespace.outcomes import Done, Refused
 from dwd.namespace.realms import may_change, next_realm, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Acked, EnterRegions, FoundRegions, PutRealm, PutRegion
@@ -110,6 +110,9 @@ def test_realms_are_as_file_systems() -> None:
     assert inner.realm == root.realm == realm_id(site.region, 1)
     assert site.refused(Link(file.number, root.number, b"l")) == errno.EXDEV
     assert site.refused(Rename(ROOT, b"f", inner.number, b"f")) == errno.EXDEV
+    for parent, told in ((ROOT, errno.EXDEV), (InodeNumber(inner.number + 1000), errno.ENOENT)):  # as one that has gone
+        move = Rename(parent, b"f", inner.number, b"f")
+        assert realms.as_told(site.state, move, site.outcome(move)) == Refused(told)
     assert site.refused(Rename(ROOT, b"r", ROOT, b"s")) == errno.EBUSY
     site.do(RemoveDirectory(root.number, b"d"))
     assert site.refused(RemoveDirectory(ROOT, b"r")) == errno.EBUSY
