@@ -159,7 +159,8 @@ class GarbageCollector:
         """A full volume must get room by removing files, also while a region is away."""
         if not self._awaited.is_awaited(segment):
             return False
-        is_here = any(brick in self._segments.bricks for brick in segment.bricks)  # else to forget it frees nothing
+        # With fewer the room is not short, but away: as at a start before all disks are mounted.
+        is_here = sum(brick in self._segments.bricks for brick in segment.bricks) >= segment.protection.k
         if is_here and kept.bytes + segment.length > self._space.room().available:
             kept.given_up += 1
             return False

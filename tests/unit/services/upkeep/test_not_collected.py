@@ -138,16 +138,16 @@ async def test_a_volume_without_room_keeps_nothing_for_a_region(
 
 
 async def test_bricks_that_are_away_are_no_want_of_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A daemon that is started before its disks are mounted has none, and gave up all that it had kept."""
+    """A daemon that is started before half of its disks are mounted has none, and gave up all that it had kept."""
     plant, feeding = _with_a_region(tmp_path)
     number = plant.make(b"file")
     await plant.write(number)
     asked = FetchSegment(plant.state.index)
     _remove(plant, b"file", number)
     monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: Room(0, 1 << 30))
-    for brick in range(1, 7):
+    for brick in range(1, 4):
         await plant.hide(brick)
     assert await plant.garbage.collect() == 1
-    for brick in range(1, 7):
+    for brick in range(1, 4):
         await plant.bring_back(brick)
     assert (await feeding.segment(asked))[1] == plant.model[number]
