@@ -18,8 +18,6 @@ from dwd.services.metadata.metadata import Metadata
 
 _BATCH: Final = 256  # orphans reaped by one command
 _REST: Final = 2.0  # times what a part of a file with many extents took, before its next one
-_GIVING_WAY: Final = 12.0  # times more while programs fsync: each of theirs may wait for a whole part
-_GIVING_WAY_S_MAX: Final = 0.25  # in a cluster a part may have taken an election
 _LOOK_S: Final = 1.0  # at orphans that wait for nodes whose sessions may have been closed, or that stay away
 
 
@@ -85,11 +83,4 @@ class Reaper:
         self.reaped += len(batch) - done.value
         if done.value:
             self._free.extend(n for n in batch if self._metadata.state.is_orphan(n))
-            await self._rest(trio.current_time() - began)
-
-    async def _rest(self, took: float) -> None:
-        """A full volume stores nothing that an fsync would wait for, so there room comes back at the quicker pace."""
-        fsyncs = self._metadata.fsyncs
-        await trio.sleep(_REST * took)
-        if self._metadata.fsyncs != fsyncs:
-            await trio.sleep(min(_GIVING_WAY * took, _GIVING_WAY_S_MAX))
+            await trio.sleep(_REST * (trio.current_time() - began))

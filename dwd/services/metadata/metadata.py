@@ -53,7 +53,6 @@ class Metadata:
         self._numbering = Numbering()
         self.state = state
         self.epoch = Epoch(0)
-        self.fsyncs = 0  # of mounts, ever
 
     def route(self, router: Router) -> None:
         """From now on operations go where the leader is, and come back by our own apply."""
@@ -198,7 +197,6 @@ class Metadata:
 
     def when_durable(self, done: Callable[[], None]) -> None:
         """Call `done` once everything applied so far would survive a power cut."""
-        self.fsyncs += 1
         self._consensus.when_durable(done)
 
     async def barrier(self) -> None:

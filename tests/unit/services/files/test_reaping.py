@@ -2,7 +2,6 @@
 
 from typing import cast
 
-import pytest
 import trio
 import trio.testing
 
@@ -81,33 +80,3 @@ async def test_a_leader_begins_with_knowing_nothing(autojump_clock: trio.testing
         reaper.let_go(TWO, [ORPHAN])
         await trio.sleep(2)
         assert ORPHAN in orphans.left
-
-
-class ManyPieces(Orphans):
-    """Orphans that never end, a part of which takes ten milliseconds."""
-
-    fsyncs = 0
-    parts = 0
-
-    async def perform(self, operation: Reap) -> Done:
-        """Reap a part."""
-        await trio.sleep(0.01)
-        self.parts += 1
-        return Done(value=len(operation.numbers))
-
-
-@pytest.mark.parametrize(("fsyncs", "least", "most"), [(0, 30, 35), (1, 5, 10)])
-async def test_a_file_of_many_pieces_gives_way_to_fsyncs(
-    autojump_clock: trio.testing.MockClock, fsyncs: int, least: int, most: int
-) -> None:
-    """It takes a third of the time alone, less than a tenth beside programs that wait, and goes on all the same."""
-    orphans = ManyPieces()
-    reaper = Reaper(cast("Metadata", orphans), lambda: {ONE})
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_after, reaper, 2)
-        await trio.sleep(1)
-        reaper.let_go(ONE, [ORPHAN])
-        for _ in range(200):
-            orphans.fsyncs += fsyncs
-            await trio.sleep(0.005)
-    assert least <= orphans.parts <= most
