@@ -1,6 +1,6 @@
 """What the collector leaves alone, on real brick folders; and that no snapshot needs what it takes.
 
-Snapshots are of the metadata, and hold no segment. Whoever has one gets bytes by the records as they are now.
+Snapshots are of the metadata, and hold no segment. Another region that lacks a command does, while there is room.
 """
 
 from pathlib import Path
