@@ -233,7 +233,7 @@ class Files:
         if inode.size or inode.mode & _PRIVILEGES:
             await self.prepare_times(number, atime=False, mtime=True)
             mode = _mode_to_set(inode, None, is_member)
-            with self._flusher.emptying(number):
+            with self._flusher.following.emptying(number):
                 await self._inodes.change(SetAttributes(number, mode=mode, size=0, privileged=privileged))
         else:
             self._dirty.touch(number, mtime=stamp(), realm=inode.realm)

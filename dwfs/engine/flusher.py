@@ -17,9 +17,8 @@ import errno
 import logging
 import math
 import os
-from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import Final
@@ -36,13 +35,14 @@ from dwd.model.units import MIB
 from dwd.namespace.leases import FENCED
 from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
 from dwfs.answers import DaemonFault, expect
-from dwfs.cache.blocks import BLOCK_BYTES, BlockCache
+from dwfs.cache.blocks import BlockCache
 from dwfs.cache.dirty import BYTES_MAX, Dirty, DirtyFile, Flight, shipment
 from dwfs.cache.disk_index import DiskIndex
 from dwfs.cache.inodes import Asked
 from dwfs.calls import Call
 from dwfs.client import Client
 from dwfs.config import MountOptions
+from dwfs.engine.following import Following
 from dwfs.engine.inodes import Inodes
 from dwfs.handles import Handles
 from dwfs.patience import Patience
@@ -85,11 +85,11 @@ class Flusher:
         self._nursery: trio.Nursery | None = None
         self._armed = False  # run() wakes by itself
         self._is_held_up = False  # something waits for a flight to land
-        self._emptied: Counter[InodeNumber] = Counter()  # by how many opens now
         self._draining = 0
         self._times_sent = 0.0
         self.blocks = BlockCache(options.cache_memory)  # what was read, and what was just stored
         self.on_disk = DiskIndex(options.cache_size)
+        self.following = Following(inodes, self.blocks, self.on_disk)
         self.available = 0  # bytes that the volume can still store
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -342,9 +342,9 @@ class Flusher:
 
     def _stored(self, flight: Flight, stored: Stored, asked: Asked) -> None:
         self.available = stored.available
-        self._update_blocks(flight, stored.inodes)
+        self.following.update(flight, stored.inodes)
         self._inodes.learn_changed(stored.inodes, asked)
-        self._remember(flight, stored.inodes)
+        self.following.remember(flight, stored.inodes)
         if any(cargo.file.lease and self._inodes.cache.get(cargo.file.number) is None for cargo in flight.cargo):
             self._inodes.forgotten += 1  # a page of a directory that was asked for before lacks what was closed
         self._land(flight, stored.inodes)
@@ -356,45 +356,6 @@ class Flusher:
         """
         reported = error.reported if isinstance(error, DaemonFault) else ""
         return {Overloaded.code: math.inf, BrickFault.code: self._patience.timeout}.get(reported, 0.0)
-
-    @contextmanager
-    def emptying(self, number: InodeNumber) -> Iterator[None]:
-        """A file is cut to nothing by opening it: the kernel lets others write to it meanwhile."""
-        self._emptied[number] += 1
-        try:
-            yield
-        finally:
-            self._emptied[number] -= 1
-            if not self._emptied[number]:
-                del self._emptied[number]
-
-    def _update_blocks(self, flight: Flight, inodes: Sequence[Inode]) -> None:
-        """Of files that nothing but this flight has changed since their blocks were read.
-
-        Another flight may be in the answer already, or a truncation whose own answer nobody has looked at yet. One by
-        truncate(2) waits for flights, but what is left of the file may take off behind it, and then the size tells.
-        """
-        stored = {inode.number: inode for inode in inodes}
-        for cargo in flight.cargo:
-            before, after = self._inodes.cache.get(cargo.file.number), stored.get(cargo.file.number)
-            if before is None or after is None or cargo.file.flights != [flight] or after.number in self._emptied:
-                continue
-            if after.size == max(before.size, cargo.ranges.end):
-                self.blocks.follow(before, after, cargo.ranges)
-            if not len(cargo.ranges) and self._inodes.known(after.number) is not None:  # else others may have written
-                self.on_disk.follow(before, after)
-
-    def _remember(self, flight: Flight, inodes: Sequence[Inode]) -> None:
-        """Keep small files that flew whole: what was just written is soon read, by cp, a compiler, a linker."""
-        stored = {inode.number: inode for inode in inodes if 0 < inode.size <= BLOCK_BYTES}
-        for cargo in flight.cargo:
-            inode = stored.get(cargo.file.number)
-            if inode is None or inode is not self._inodes.cache.get(inode.number):
-                continue  # it has changed since, or it is not cached
-            if cargo.ranges.covers(0, inode.size):
-                content = bytearray(inode.size)
-                cargo.ranges.overlay(content, 0)
-                self.blocks.put(inode.number, 0, inode.changed, bytes(content))
 
     def _fail(self, flight: Flight, number: int) -> None:
         """Late times alone are no loss to tell anybody of, nor are bytes of a file that was removed meanwhile."""
