@@ -45,7 +45,7 @@ from dwd.services.files.orphans import Orphanage
 from dwd.services.files.reading import FileReader
 from dwd.services.files.reaping import Reaper
 from dwd.services.files.space import SpaceKeeper
-from dwd.services.files.storing import FileWriter
+from dwd.services.files.storing import Eventually, FileWriter
 from dwd.services.files.watching import Watching
 from dwd.services.metadata.freshness import Freshness
 from dwd.services.metadata.metadata import Metadata
@@ -184,7 +184,8 @@ class _Serving:
         """What a connection calls."""
         metadata, space = self.metadata, self.space
         reader = FileReader(metadata.state, self.segments, lambda: 0.0 if consensus.alone else _CATCH_UP_S)
-        writer = FileWriter(metadata, self.segments, space, self.mounts.recalling)
+        eventually = Eventually(abroad.levels.is_eventual, self.mounts.tell_logged)
+        writer = FileWriter(metadata, self.segments, space, self.mounts.recalling, eventually)
         freshness = Freshness(metadata.state, consensus.reads, consensus.standing)
         others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness, lambda s: peer_of(s).pid)
         return MountServices(*others, self.tracing, abroad.forwarding, abroad.levels, abroad.strong, abroad.recent)

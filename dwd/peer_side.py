@@ -80,7 +80,8 @@ class PeerSide:
         self._gateway: PeerGateway | None = None  # once it listens
         self._links = PeerLinks(self._credentials, ours.consensus.unreachable)
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, ours.state))
-        self._router = Router(ours.consensus, PeerForwarding(others), ours.metadata.log, ours.metadata.recalled)
+        forwarding = PeerForwarding(others, ours.metadata.early)
+        self._router = Router(ours.consensus, forwarding, ours.metadata.log, ours.metadata.recalled)
         self.clock_watch: Final = ClockWatch(clock)
         self.settings: Final = folder.settings()
         self.own_authority: Final = NodeAuthority(
@@ -152,6 +153,7 @@ class PeerSide:
                 tracing=ours.tracing,
                 authority_standing=self.own_authority.standing,
                 take_authority=self.own_authority.keep,
+                when_written=consensus.own_log.when_written,
             ),
             bricks=BrickServing(self._volume, ours.find_brick, ours.tracing),
         )

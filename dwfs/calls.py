@@ -7,6 +7,7 @@ waits parks its task in the call, and is woken by the answer, or by giving up.
 import math
 from collections.abc import Callable, Sequence
 from time import monotonic
+from typing import Final
 
 import msgspec
 import trio
@@ -18,6 +19,8 @@ from dwd.wire.messages import Failed, Mutate, Reply, Request, Store, encode_mess
 from dwfs.answers import failure_of
 from dwfs.lately import LATELY
 from dwfs.silence import Silence
+
+EARLY_MAX: Final = 256  # unanswered mutations; with more, who is told Logged waits for his answer all the same
 
 
 class Call(msgspec.Struct, eq=False):
@@ -62,9 +65,10 @@ class Calls:
         self._silence = silence
         silence.when_over(self._lengthen)
         self._calls: dict[int, Call] = {}
-        self._mutations: dict[RequestNumber, None] = {}  # unanswered, in order
+        self._mutations: dict[RequestNumber, Callable[[], None] | None] = {}  # unanswered, in order
         self._correlation = 0
         self.next_request = RequestNumber(1)
+        self.early_words = 0  # that were passed on
 
     def daemon_left(self, now: float) -> None:
         """From now on there is no connection."""
@@ -79,12 +83,19 @@ class Calls:
     def __len__(self) -> int:
         return len(self._calls)
 
-    def number(self) -> RequestNumber:
-        """The number of the next mutation, which from now on is unanswered."""
+    def number(self, logged: Callable[[], None] | None = None) -> RequestNumber:
+        """The number of the next mutation, which from now on is unanswered. `logged`: who wants its early word."""
         number = self.next_request
         self.next_request = RequestNumber(number + 1)
-        self._mutations[number] = None
+        self._mutations[number] = logged
         return number
+
+    def logged(self, request: RequestNumber) -> None:
+        """The leader has a mutation on its disk. It stays unanswered, and is sent again like any other."""
+        logged = self._mutations.get(request)
+        if logged is not None and len(self._mutations) <= EARLY_MAX:
+            self.early_words += 1
+            logged()
 
     def answered(self) -> RequestNumber:
         """All requests up to this one have been answered."""

@@ -28,10 +28,11 @@ from dwd.wire.messages import (
     Changed,
     Granted,
     LeasesRecalled,
+    Logged,
     Mutate,
     Mutation,
+    News,
     Orphaned,
-    Push,
     Read,
     Recall,
     Reply,
@@ -55,6 +56,7 @@ from dwfs.watch import Watch
 _EXPIRY_PERIOD_S: Final = 0.25
 
 NamespaceOperation: TypeAlias = Mutation
+Early: TypeAlias = Callable[[], None] | None  # called if the daemon says Logged of a store; it must not wait
 
 log = logging.getLogger(__name__)
 
@@ -68,7 +70,7 @@ class Observer(Protocol):
     def welcomed(self, welcome: Welcome) -> None:
         """A connection is up."""
 
-    def pushed(self, push: Push) -> None:
+    def pushed(self, push: News) -> None:
         """The daemon says something unasked."""
 
     def abandoned(self) -> None:
@@ -179,10 +181,10 @@ class Client:
                 self._lose(self._line)
 
     async def store(
-        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool
+        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early = None
     ) -> Stored:
         """Store bytes, for as long as it takes to reach the daemon. Raises as call(), but never Unreachable."""
-        request = Store(self._calls.number(), self._calls.answered(), files, durable)
+        request = Store(self._calls.number(logged), self._calls.answered(), files, durable)
         is_own = TRACER.is_on and KEPT.get() is None  # in the background: nobody's operation
         if is_own:
             TRACER.begin()
@@ -196,12 +198,12 @@ class Client:
             if is_own:
                 TRACER.end("store", perf_counter() - began, failure)
 
-    def begin_store(self, files: tuple[FileData, ...], *, durable: bool) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: Early = None) -> Call:
         """Have a few bytes stored, and look for the answer for a moment, without giving way.
 
         Whoever finds none has to wait in stored(): nobody else keeps the bytes.
         """
-        call = self._begin(Store(self._calls.number(), self._calls.answered(), files, durable), patient=True)
+        call = self._begin(Store(self._calls.number(logged), self._calls.answered(), files, durable), patient=True)
         if self._answer_comes(call):
             _keep(call)
         return call
@@ -259,7 +261,8 @@ class Client:
 
     def _answer_comes(self, call: Call) -> bool:
         """Wait for the answer without giving way, while nothing else asks for attention."""
-        while call.reply is None and self._line is not None:
+        words = self._calls.early_words
+        while call.reply is None and self._line is not None and words == self._calls.early_words:
             ready = self._watch.wait(self._answers)
             if not ready.daemon or not self._take_in(self._line):
                 break
@@ -349,6 +352,9 @@ class Client:
         answer = decode_answer(frame.body)
         if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled):
             self._observer.pushed(answer)
+            return
+        if isinstance(answer, Logged):
+            self._calls.logged(answer.request)
             return
         payload = memoryview(frame.payload)[: frame.payload_length]
         if not self._calls.answer(frame.correlation, answer, payload):

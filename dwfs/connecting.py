@@ -140,6 +140,7 @@ class Connector:
             greeting.next_request,
             greeting.holding,
             takes_grants=True,
+            takes_logged=True,
         )
         body = encode_message(hello)
         reader = FrameReader()

@@ -5,6 +5,7 @@ are tasks, so many at once; then no more is read. Nothing is decided here.
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import attrs
@@ -63,6 +64,7 @@ class CallServices:
     tracing: Tracing
     authority_standing: Callable[[], Awaitable[AuthorityStanding]]
     take_authority: Callable[[NodeId, TakeAuthority], Awaitable[None]]
+    when_written: Callable[[Callable[[bool], None]], None]  # tells whether all that was logged is on the leader's disk
 
 
 class CallServing:
@@ -102,12 +104,21 @@ class CallServing:
                 await self._at_once.acquire_on_behalf_of(token)
                 nursery.start_soon(self._answer_later, frame.correlation, request, token)
                 continue
-            forwarded = forwarded or isinstance(request, Forward)
+            if isinstance(request, Forward):
+                forwarded = True
+                if request.durable and isinstance(reply, Accepted):
+                    self._services.when_written(partial(self._accept, frame.correlation))
+                    continue
             self._frames.put(frame.correlation, encode_peer(reply))
         if forwarded:
             self._services.end_turn()
         self._flush()
         return True
+
+    def _accept(self, correlation: int, is_durable: bool) -> None:  # noqa: FBT001 - it is called back
+        if self._nursery is not None and not self._nursery.cancel_scope.cancel_called:
+            self._frames.put(correlation, encode_peer(Accepted(is_durable)))
+            self._flush()
 
     def _at_once_answer(self, request: PeerRequest) -> PeerReply | None:
         """The reply to a request that need not wait; None: it must."""

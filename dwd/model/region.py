@@ -34,7 +34,7 @@ class RealmMode(IntEnum):
 class GeoLevel(IntEnum):
     """Where a change must be before it is acknowledged, the nearest first."""
 
-    EVENTUAL = 1  # with the node that leads here; it is given what LOCAL is (ADR 28)
+    EVENTUAL = 1  # bytes: on the disk of the node that leads here, and kept by their mount (ADR 32)
     LOCAL = 2  # with a majority of this region's nodes
     QUORUM = 3  # with a majority of regions
     STRONG = 4  # with all regions that count; what is read is no older

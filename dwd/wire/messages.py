@@ -59,6 +59,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     next_request: RequestNumber  # requests below this one were sent, or never will be
     holding: tuple[InodeNumber, ...]  # orphans that it still holds
     takes_grants: bool = False  # it knows Granted
+    takes_logged: bool = False  # it knows Logged
 
 
 class Lookup(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -375,7 +376,14 @@ class LeasesRecalled(msgspec.Struct, frozen=True, array_like=True, tag=67):
     ids: tuple[LeaseId, ...]
 
 
-Push: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled
+class Logged(msgspec.Struct, frozen=True, array_like=True, tag=68):
+    """A Store at level Eventual is on the disk of the node that leads. It does not count yet: its answer will come."""
+
+    request: RequestNumber
+
+
+News: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled  # what is about no call
+Push: TypeAlias = News | Logged
 
 _encoder = msgspec.msgpack.Encoder()
 _request_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)

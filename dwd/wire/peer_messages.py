@@ -91,6 +91,7 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Operations to be logged, in this order -> Accepted, or NotLeading: nothing was logged."""
 
     operations: tuple[Forwarded, ...]
+    durable: bool = False  # answer when they are on the leader's disk; an older one passes this over
 
 
 class FetchSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -215,6 +216,8 @@ class PeerDone(msgspec.Struct, frozen=True, array_like=True, tag=34):
 
 class Accepted(msgspec.Struct, frozen=True, array_like=True, tag=35):
     """The operations stand in the leader's log, and are on their way."""
+
+    durable: bool = False  # they are on its disk, and it led still when they were
 
 
 class NotLeading(msgspec.Struct, frozen=True, array_like=True, tag=36):

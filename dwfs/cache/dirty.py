@@ -46,6 +46,7 @@ class Flight(msgspec.Struct, eq=False):
     bytes: int
     weight: int
     landed: bool = False
+    logged: bool = False  # at level Eventual: on the leader's disk, and still to land
 
 
 class DirtyFile(msgspec.Struct, eq=False):
@@ -86,6 +87,11 @@ class DirtyFile(msgspec.Struct, eq=False):
     def idle(self) -> bool:
         """Whether nothing is left to send or to wait for."""
         return not (self.flights or len(self.waiting) or self.mtime_waits or self.atime_waits)
+
+    @property
+    def has_logged(self) -> bool:
+        """Whether bytes fly that fsync or close may have returned for."""
+        return any(flight.logged for flight in self.flights)
 
     @property
     def waiting_weight(self) -> int:

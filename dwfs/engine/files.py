@@ -160,7 +160,7 @@ class Files:
         """A descriptor is closed: others must see its bytes; ours alone, or under a write lease, they may wait."""
         handle = self._handles.file(fh)
         if not (self._coherence.exclusive or self._is_leased(handle.number)):
-            await self._flusher.flush_file(handle.number, durable=False)
+            await self._flusher.flush_file(handle.number, durable=False, early=True)
         self._hint_error(handle)
 
     async def fsync(self, fh: int) -> None:
@@ -279,7 +279,7 @@ class Files:
                 raise
 
     async def _sync(self, handle: FileHandle) -> None:
-        await self._flusher.flush_file(handle.number, durable=True)
+        await self._flusher.flush_file(handle.number, durable=True, early=True)
         self._tell_error(handle)
 
     def _tell_error(self, handle: FileHandle) -> None:

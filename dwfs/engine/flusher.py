@@ -4,7 +4,8 @@ Sent: as soon as a whole segment waits, when the oldest bytes are FLUSH_AGE_S ol
 needs it (fsync, close on a shared volume without a lease, the end of a lease, umount, a full buffer). Whoever has to
 wait for a flight leaves it to a task here, so that it is not lost when he gives up; while the daemon is away it
 stays in the air, its bytes readable, and for a while when no brick takes anything. What the daemon refuses is dropped,
-and told to who has the file open.
+and told to who has the file open. At level Eventual fsync and close wait only until the daemon says that the leader has
+logged a flight (ADR 32); it stays in the air all the same.
 
 On a volume that is nearly full a write is sent before it returns (is_tight), so that who gets ENOSPC is who
 wrote too much: the room is an estimate, for metadata grows too.
@@ -134,10 +135,11 @@ class Flusher:
         if self._dirty.unstored_bytes + length > self.available:
             await self._ask_space(length)
 
-    async def flush_file(self, number: InodeNumber, *, durable: bool) -> None:
+    async def flush_file(self, number: InodeNumber, *, durable: bool, early: bool = False) -> None:
         """Send what a file has now; with `durable`, it and everything before it survives a power cut.
 
-        What the daemon refused is not raised here, but told to the handles.
+        `early`: that it is logged will do, where the daemon says so. What the daemon refused is not raised here, but
+        told to the handles.
 
         Raises:
             Unreachable: the daemon did not take it within the bound; it stays dirty.
@@ -151,7 +153,7 @@ class Flusher:
                 sent = self._send_little(file, durable=durable)
                 if not (sent and file.idle):
                     with self._patience.bounded(f"the bytes of inode {number} were not taken within the bound"):
-                        sent |= await self._send_file(file, durable=durable)
+                        sent |= await self._send_file(file, durable=durable, early=early)
             finally:
                 self._dirty.let_go(file)
         if durable and not sent:
@@ -252,16 +254,16 @@ class Flusher:
         if flight is None:
             return False
         asked = self._inodes.asking()
-        call = self._client.begin_store(shipment(flight)[0], durable=durable)
+        call = self._client.begin_store(shipment(flight)[0], durable=durable, logged=partial(self._logged, flight))
         if isinstance(call.reply, Stored):
             self._stored(flight, call.reply, asked)
         else:
             self._start(partial(self._store, durable=durable, begun=(call, asked)), flight)
         return True
 
-    async def _send_file(self, file: DirtyFile, *, durable: bool) -> bool:
+    async def _send_file(self, file: DirtyFile, *, durable: bool, early: bool = False) -> bool:
         """Send what the file has; whether that made everything before it durable."""
-        await self._landed(list(file.flights))
+        await self._landed(list(file.flights), early=early)
         fly = partial(self._fly, durable=durable)
         flights: list[Flight] = []
         while len(file.waiting) or file.mtime_waits:
@@ -269,16 +271,20 @@ class Flusher:
             if flight is not None:
                 flights.append(flight)
                 self._start(fly, flight)
-            elif flights or not file.flights:
+            elif not file.flights or (flights and not file.has_logged):
                 break
-            else:  # another fsync of this file has bytes in the air that these would overtake
+            else:  # another fsync of this file, or an earlier one, has bytes in the air that these would overtake
                 await self._landed(list(file.flights))
-        await self._landed(flights)
+        await self._landed(flights, early=early)
         return durable and bool(flights)
 
-    async def _landed(self, flights: list[Flight]) -> None:
-        while not all(flight.landed for flight in flights):
+    async def _landed(self, flights: list[Flight], *, early: bool = False) -> None:
+        while not all(flight.landed or (early and flight.logged) for flight in flights):
             await self._landing.wait()
+
+    def _logged(self, flight: Flight) -> None:
+        flight.logged = True
+        self._tell_landing()
 
     def _start(self, fly: Callable[[Flight], Awaitable[None]], flight: Flight) -> None:
         invariant(self._nursery is not None, "M1", "the flusher runs")
@@ -303,12 +309,12 @@ class Flusher:
     async def _store(self, flight: Flight, *, durable: bool, begun: tuple[Call, Asked] | None = None) -> None:
         """Send a flight until it lands, or is given up. `begun`: a call that has it already, and when it was made."""
         files, payload = shipment(flight)
-        began = trio.current_time()
+        began, logged = trio.current_time(), partial(self._logged, flight)
         for tries in count(1):
             asked = self._inodes.asking() if begun is None else begun[1]
             try:
                 if begun is None:
-                    stored = await self._client.store(files, payload, durable=durable)
+                    stored = await self._client.store(files, payload, durable=durable, logged=logged)
                 else:
                     (call, _), begun = begun, None
                     stored = await self._client.stored(call)
@@ -317,6 +323,7 @@ class Flusher:
                 self._fail(flight, errno.ENOSPC)
                 return
             except DwError as error:
+                flight.logged = False  # that request has come to nothing
                 if _is_fence(error):
                     await self._fenced(flight, durable=durable)
                     return

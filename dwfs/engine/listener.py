@@ -19,7 +19,7 @@ import trio
 from dwd.model.checks import invariant
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
-from dwd.wire.messages import Granted, LeasesRecalled, Orphaned, Push, Recall, Recalled, Welcome
+from dwd.wire.messages import Granted, LeasesRecalled, News, Orphaned, Recall, Recalled, Welcome
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.references import References
 from dwfs.client import Client
@@ -89,7 +89,7 @@ class Listener:
         leasing.welcomed(grants=welcome.leases)
         orphans.add(welcome.orphans)
 
-    def pushed(self, push: Push) -> None:
+    def pushed(self, push: News) -> None:
         """The daemon says something unasked."""
         match push:
             case Orphaned(numbers=numbers):

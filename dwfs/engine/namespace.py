@@ -148,8 +148,10 @@ class Namespace:
         self._removed(parent, name)
 
     async def link(self, number: InodeNumber, parent: InodeNumber, name: bytes) -> Inode:
-        """Give a file another name."""
+        """Give a file another name: behind the bytes that were closed, for programs publish by that, too."""
         _check_name(name)
+        if (file := self._dirty.get(number)) is not None and file.has_logged:
+            await self._flusher.wait_for_flights(number)
         asked = self._inodes.asking()
         linked = (await self._mutate(Link(number, parent, name))).inodes[0]
         self._references.looked_up(number)

@@ -30,6 +30,7 @@ from dwd.wire.messages import (
     Granted,
     Hello,
     LeasesRecalled,
+    Logged,
     Lookup,
     Mutate,
     Orphaned,
@@ -93,7 +94,7 @@ class MountClient:
         self.next_request = next_request
         self.pushes: list[Push] = []
         self.welcome: Welcome | None = None
-        self.takes_grants = False
+        self.takes_grants = self.takes_logged = False
         self._correlation = 0
         self._answers: dict[int, Answer] = {}
         self._numbers: dict[int, RequestNumber] = {}  # of mutations in the air, by correlation
@@ -114,7 +115,9 @@ class MountClient:
     def send_hello(self) -> int:
         """Say Hello."""
         number = RequestNumber(self.next_request)
-        return self.send(Hello(PROTOCOL_VERSION, self.session, "/test", number, (), self.takes_grants))
+        return self.send(
+            Hello(PROTOCOL_VERSION, self.session, "/test", number, (), self.takes_grants, self.takes_logged)
+        )
 
     def reconnect(self) -> Welcome:
         """Come back with the same session."""
@@ -196,7 +199,7 @@ class MountClient:
             raise ConnectionError("the daemon hung up")
         for received in self._reader.received(count):
             answer = decode_answer(received.body)
-            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled):
+            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled | Logged):
                 self.pushes.append(answer)
             else:
                 payload = bytes(memoryview(received.payload)[: received.payload_length])

@@ -98,9 +98,9 @@ ALL: Final = (
     ),
     one(
         "fsync relies on the lease", "what fsync returned for is never lost", _FILES,
-        "        await self._flusher.flush_file(handle.number, durable=True)\n",
+        "        await self._flusher.flush_file(handle.number, durable=True, early=True)\n",
         "        if not self._is_leased(handle.number):\n"
-        "            await self._flusher.flush_file(handle.number, durable=True)\n",
+        "            await self._flusher.flush_file(handle.number, durable=True, early=True)\n",
     ),
 )  # fmt: skip
 

@@ -107,6 +107,7 @@ class Office:
     heard: list[Message] = attrs.field(factory=list)
     forwarded: list[tuple[NodeId, Forward]] = attrs.field(factory=list)
     turns: int = 0
+    unwritten: list[Callable[[bool], None]] = attrs.field(factory=list)  # who waits for the disk
     let_go: list[tuple[NodeId, tuple[InodeNumber, ...]]] = attrs.field(factory=list)
     damaged: list[tuple[SegmentId, ShardIndex]] = attrs.field(factory=list)
     judged: list[tuple[LogIndex, bytes]] = attrs.field(factory=list)
@@ -148,6 +149,10 @@ class Office:
             return NotLeading(self.leader)
         self.forwarded.append((sender, request))
         return Accepted()
+
+    def when_written(self, done: Callable[[bool], None]) -> None:
+        """The test says when that is."""
+        self.unwritten.append(done)
 
     def end_turn(self) -> None:
         """A socket read is over."""
@@ -237,6 +242,7 @@ class Office:
             self.tracing,
             self.standing,
             self.take,
+            self.when_written,
         )
         return PeerServices(
             cluster.volume,

@@ -73,6 +73,19 @@ async def test_messages_arrive_in_order_and_whole(cluster: Cluster) -> None:
         assert two.unreachable == []
 
 
+@pytest.mark.parametrize("leads_still", [True, False])
+async def test_a_durable_forward_waits_for_the_disk(cluster: Cluster, *, leads_still: bool) -> None:
+    """And holds up nothing that comes behind it."""
+    async with serving(cluster, ONE) as one, linking(cluster.node(TWO), {ONE: one.address}) as two:
+        operation = Forwarded(SessionId(b"s" * 16), RequestNumber(1), RequestNumber(0), Unlink(InodeNumber(1), b"a"))
+        ask, replies = partial(two.links.ask, ONE, Forward((operation,)), 5), list[object]()
+        two.links.call(ONE, Forward((operation,), durable=True), lambda reply, _: replies.append(reply), 5)
+        assert (await ask(), replies) == ((Accepted(), b""), [])
+        one.office.unwritten.pop()(leads_still)
+        await ask()
+        assert replies == [Accepted(durable=leads_still)]
+
+
 async def test_calls_are_answered_by_their_kind(cluster: Cluster) -> None:
     """Every call reaches what it is for, with who asked; payloads come whole; failures come as what they are."""
     async with serving(cluster, ONE) as one, linking(cluster.node(TWO), {ONE: one.address}) as two:

@@ -15,7 +15,7 @@ from dwd.namespace.commands import FileData
 from dwd.namespace.outcomes import Done
 from dwd.wire import messages as wire
 from dwfs.calls import Call
-from dwfs.client import NamespaceOperation
+from dwfs.client import Early, NamespaceOperation
 from dwfs.engine.listener import Listener
 from tests.properties.shared_client import SharedClient
 from tests.unit.dwfs.engine.conftest import World
@@ -81,14 +81,14 @@ class GrantingClient(SharedClient):
         return await super().read(number, offset, length)
 
     async def store(
-        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool
+        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early = None
     ) -> wire.Stored:
         await self._come_back()
-        return await super().store(files, payload, durable=durable)
+        return await super().store(files, payload, durable=durable, logged=logged)
 
-    def begin_store(self, files: tuple[FileData, ...], *, durable: bool) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: Early = None) -> Call:
         if self.turn.holder in (None, self):
-            return super().begin_store(files, durable=durable)
+            return super().begin_store(files, durable=durable, logged=logged)
         return Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable), [], 0.0, 0.0, 0)
 
     def ask(self, request: wire.Request) -> Call:

@@ -61,13 +61,13 @@ ALL: Final = (
     ),
     _bug(
         "close sends nothing although another mount is there", _CACHE, _FILES,
-        "            await self._flusher.flush_file(handle.number, durable=False)\n"
+        "            await self._flusher.flush_file(handle.number, durable=False, early=True)\n"
         "        self._hint_error(handle)\n\n    async",
         "            pass\n\n    async",
     ),
     _bug(
         "fsync does not send", _CACHE, _FILES,
-        "        await self._flusher.flush_file(handle.number, durable=True)\n", "",
+        "        await self._flusher.flush_file(handle.number, durable=True, early=True)\n", "",
     ),
     _bug("what is dirty is not laid over what is stored", _CACHE, _FILES, "        file.overlay(target, offset)\n", ""),
     Mutation(

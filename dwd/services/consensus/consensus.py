@@ -45,6 +45,7 @@ from dwd.services.consensus.consensus_statistics import ConsensusStatistics, sta
 from dwd.services.consensus.durability import Durability
 from dwd.services.consensus.fresh_reads import FreshReads
 from dwd.services.consensus.membership_view import GroupView
+from dwd.services.consensus.own_log import OwnLog
 from dwd.services.consensus.replicas import NOBODY, RESTING_NS, Replicas
 from dwd.services.consensus.row_hashes import RowHashes
 from dwd.services.consensus.snapshotting import Shell, Snapshotting, Steps
@@ -97,6 +98,7 @@ class Consensus(GroupView):
         self._waiting_term = Term(0)
         self._driving = False
         self.telling = Telling()
+        self.own_log = OwnLog(node, self.when_durable)
         self._busy = False  # a Ready waits for a thread
         self._nap = Nap(replicas.tick_s)  # of _tick(), by trio's clock
         self._sleep = trio.CancelScope()  # that it is in
@@ -222,6 +224,8 @@ class Consensus(GroupView):
         self.reads.ask()
         while not self._busy and (ready := self._node.ready()) is not None:
             self._perform(ready)
+        if self.own_log.waiting:
+            self.own_log.look()
         if self.standing.look() and self._waiting and not self.standing.leads_in(self._waiting_term):
             lost, self._waiting = self._waiting, deque()
             _lose(lost)

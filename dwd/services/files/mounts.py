@@ -19,7 +19,7 @@ import trio
 
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BadRequest, NamespaceRefusal, Overloaded, VolumeMismatch
-from dwd.model.ids import InodeNumber, SessionId, VolumeId
+from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
 from dwd.model.region import GeoLevel, RealmMode
 from dwd.model.shown import shown_text
@@ -35,7 +35,7 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.timing.beats import next_beat
 from dwd.services.timing.delays import DELAYS
-from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Orphaned, Push, Recall, TracingWanted, Welcome
+from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Logged, Orphaned, Push, Recall, TracingWanted, Welcome
 
 _LOOK_S = 1.0
 _GRACE_S = 60.0  # a mount reconnects within its own bound, 30 s by default
@@ -66,6 +66,7 @@ class Mount:
     pid: int = 0
     exclusive: bool = False
     takes_grants: bool = False
+    takes_logged: bool = False
     has_hung_up: bool = False  # on this process, and has not come back
     away_since: float = 0.0
     awaited_until: float = -math.inf  # it may still bring what it has answered before this daemon began
@@ -146,6 +147,11 @@ class Mounts:
         if mount is not None and mount.peer is not None:
             mount.peer.push(message)
 
+    def tell_logged(self, session: SessionId, request: RequestNumber) -> None:
+        """Give a mount the early word, unless it is too old to know it."""
+        if session in self._mounts and self._mounts[session].takes_logged:
+            self.tell(session, Logged(request))
+
     def has_hung_up(self, session: SessionId) -> bool:
         """Whether a mount was connected to this process, and is not."""
         return session in self._mounts and self._mounts[session].has_hung_up
@@ -185,7 +191,7 @@ class Mounts:
             others_here = any(m.peer is not None for m in self._mounts.values() if m is not mount)
             mount.exclusive = self._may_be_exclusive and not others_here and self._is_unhindered(mount)
             mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
-            mount.takes_grants = hello.takes_grants
+            mount.takes_grants, mount.takes_logged = hello.takes_grants, hello.takes_logged
             return mount, self._welcome(mount)
 
     @property

@@ -1,36 +1,53 @@
 """Store bytes of files: into a segment on the bricks, or inline in the log; then name them by a command."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 
+import attrs
 import trio
 
 from dwd.codec.memory import Writable
 from dwd.model.errors import Overloaded
-from dwd.model.ids import SessionId
+from dwd.model.ids import RequestNumber, SessionId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.namespace.commands import StoreData
+from dwd.namespace.commands import FileData, StoreData
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.policies import effective, strongest
 from dwd.services.files.recalling import Recalling
 from dwd.services.files.space import SpaceKeeper
+from dwd.services.metadata.early_words import Key
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments
 from dwd.wire.checks import check_store
 from dwd.wire.messages import Store
 
 
+@attrs.frozen
+class Eventually:
+    """Which bytes need no more than the leader's disk, and how a mount hears that they are there (ADR 32)."""
+
+    suffices: Callable[[Iterable[FileData]], bool]
+    tell: Callable[[SessionId, RequestNumber], None]
+
+
 class FileWriter:
     """Performs Store requests."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, space: SpaceKeeper, recalling: Recalling | None = None
+        self,
+        metadata: Metadata,
+        segments: Segments,
+        space: SpaceKeeper,
+        recalling: Recalling | None = None,
+        eventually: Eventually | None = None,
     ) -> None:
         """Without `recalling` it is for mounts of other regions: where there are some, there are no leases."""
         self._log = recalling or metadata
         self._metadata = metadata
         self._segments = segments
         self._space = space
+        self._eventually = eventually
 
     async def store(self, session: SessionId, request: Store, payload: Writable, length: int) -> Outcome:
         """Store a request's payload, which has room for padding behind its `length` bytes.
@@ -115,10 +132,19 @@ class FileWriter:
     def _submit(
         self, session: SessionId, request: Store, segment: Segment | None, done: Callable[[Outcome], None]
     ) -> None:
+        eventually, key = self._eventually, (session, request.request)
+        if eventually is not None and not eventually.suffices(request.files):
+            eventually = None
         self._log.submit(
             StoreData(segment, request.files),
-            done,
+            done if eventually is None else partial(self._ended, key, done),
             session=session,
             request=request.request,
             answered=request.answered,
         )
+        if eventually is not None:
+            self._metadata.early.wanted[key] = partial(eventually.tell, *key)
+
+    def _ended(self, key: Key, done: Callable[[Outcome], None], outcome: Outcome) -> None:
+        self._metadata.early.wanted.pop(key, None)
+        done(outcome)

@@ -6,21 +6,24 @@ from typing import Final
 from dwd.model.errors import DwError, NotLeader
 from dwd.model.ids import NodeId
 from dwd.ports import PeerCalls
+from dwd.services.metadata.early_words import EarlyWords
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.routing import Asked, LeaderView
 from dwd.wire.peer_messages import Accepted, Forward, Forwarded, NotLeading, PeerReply
 
-_ANSWER_S_MAX: Final = 2.0  # of a leader: it answers when they are in its log, and does not wait for anything
+_ANSWER_S_MAX: Final = 2.0  # of a leader: it answers when they are in its log, and waits for its disk at most
 
 
 class PeerForwarding:
     """The port Forwarding, over calls."""
 
-    def __init__(self, calls: PeerCalls) -> None:
+    def __init__(self, calls: PeerCalls, early: EarlyWords) -> None:
         self._calls = calls
+        self._early = early
 
     def forward(self, leader: NodeId, asked: Sequence[Asked], done: Callable[[DwError | None], None]) -> None:
         """Send them in one message."""
+        tell = self._early.teller(asked) if self._early.wanted else None
 
         def answered(reply: PeerReply | DwError, _: bytes) -> None:
             if isinstance(reply, DwError):
@@ -29,9 +32,11 @@ class PeerForwarding:
                 done(NotLeader(f"node {leader} does not lead"))
             else:
                 done(None)
+                if tell is not None:
+                    tell(isinstance(reply, Accepted) and reply.durable)
 
         operations = tuple(Forwarded(one.session, one.request, one.answered, one.operation, one.stamp) for one in asked)
-        self._calls.call(leader, Forward(operations), answered, _ANSWER_S_MAX)
+        self._calls.call(leader, Forward(operations, tell is not None), answered, _ANSWER_S_MAX)
 
 
 def log_forwarded(metadata: Metadata, group: LeaderView, node: NodeId, request: Forward) -> Accepted | NotLeading:

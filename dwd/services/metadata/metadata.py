@@ -31,6 +31,7 @@ from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.ports import WallClock
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.consensus.lead import deciding_term
+from dwd.services.metadata.early_words import EarlyWords
 from dwd.services.metadata.numbering import Numbering
 from dwd.services.metadata.routing import Asked, Router
 
@@ -52,6 +53,7 @@ class Metadata:
         self._session = _NOBODY  # what this daemon asks for itself belongs to it
         self._numbering = Numbering()
         self.state = state
+        self.early = EarlyWords()
         self.epoch = Epoch(0)
 
     def route(self, router: Router) -> None:
@@ -141,6 +143,8 @@ class Metadata:
             NotLeader, Overloaded: none of them is in it.
         """
         self._consensus.propose(list(map(self._command, asked, self._times(len(asked)))), awaited_by)
+        if self.early.wanted and (tell := self.early.teller(asked)) is not None:
+            self._consensus.own_log.when_written(tell)
 
     def _times(self, count: int) -> list[int]:
         """Each later than the one before, as far as the clock is; between two looks, for one takes microseconds."""

@@ -7,7 +7,7 @@ fails over it is its voters that count, whatever became of them, and most of the
 lag is bounded, a change of any level waits while one that is older than the bound is in no other region.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Final, TypeGuard
 
 import attrs
@@ -20,11 +20,11 @@ from dwd.model.ids import LogIndex
 from dwd.model.region import GeoLevel, LagTarget, RealmId, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
 from dwd.namespace import keys, outbox, region_rows
-from dwd.namespace.commands import Command, StoreData
+from dwd.namespace.commands import Command, FileData, StoreData
 from dwd.namespace.outbox import OUTBOX
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.promising import has_given_way
-from dwd.namespace.realms import is_changed_here, is_leased
+from dwd.namespace.realms import is_changed_here, is_leased, is_taken_here
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Acked, PutRegion
 from dwd.namespace.state import State
@@ -91,6 +91,19 @@ class Levels:
         if not self.state.volume.region or isinstance(outcome, Refused):
             return False
         return self._realm(outcome) is not None or self._lags()
+
+    def is_eventual(self, files: Iterable[FileData]) -> bool:
+        """Whether the leader's disk is enough for these bytes: nothing here says that they will be refused, or wait."""
+        if not self.state.volume.region:
+            return False
+        for file in files:
+            inode = self.state.find_inode(file.number)
+            realm = None if inode is None else region_rows.realms(self.state).get(inode.realm)
+            if realm is None or realm.level is not GeoLevel.EVENTUAL:
+                return False
+            if is_leased(realm) or not is_taken_here(self.state, realm):
+                return False
+        return not self._lags()
 
     def _lags(self) -> bool:
         """Whether more would be lost with this region than its bound allows."""

@@ -12,12 +12,13 @@ import trio
 
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.model.errors import DwError, NoSpace, Unreachable
-from dwd.model.ids import ROOT, Epoch, InodeNumber, SessionId, VolumeId
+from dwd.model.ids import ROOT, Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.namespace.commands import FileData, RemoveDirectory
 from dwd.namespace.outcomes import Done
 from dwd.wire import messages as wire
 from dwfs.answers import DaemonFault
 from dwfs.cache import spinning
+from dwfs.calls import EARLY_MAX
 from dwfs.client import Client
 from dwfs.connecting import ClientOptions
 from dwfs.patience import Interrupted
@@ -161,6 +162,26 @@ async def test_a_mutation_is_numbered_and_answered(tmp_path: Path) -> None:
         assert isinstance(hello, wire.Hello)
         assert (hello.session, hello.holding, hello.next_request) == (_SESSION, (7,), 1)
         assert [(m.request, m.answered) for m in world.daemon.mutations()] == [(1, 0), (2, 1)]
+
+
+async def test_an_early_word_is_no_answer(tmp_path: Path) -> None:
+    """The store is sent again, with its number; a word about another, or while too many wait, tells nobody."""
+    async with connected(tmp_path / "s") as world:
+        world.daemon.answers = False
+        words: list[None] = []
+        files = (FileData(InodeNumber(2), (), ((0, b"x"),)),)
+        call = world.client.begin_store(files, durable=True, logged=lambda: words.append(None))
+        for request in (2, 1):
+            await world.daemon.send(wire.Logged(RequestNumber(request)))
+        await _until(lambda: bool(words))
+        await world.daemon.lose()
+        await _until(lambda: world.daemon.asked.count(call.request) == 2)
+        for _ in range(EARLY_MAX):
+            world.client.tell(_operation(b"a"), 1, lambda _: None)
+        for message in (wire.Logged(RequestNumber(1)), wire.Recall()):
+            await world.daemon.send(message)
+        await _until(lambda: bool(world.heard.pushes))
+        assert (words, call.is_over, world.heard.abandonments) == ([None], False, 0)
 
 
 async def test_the_watermark_waits_for_the_oldest(tmp_path: Path) -> None:

@@ -99,6 +99,7 @@ ANSWERS.append(wire.Granted())
 ANSWERS.append(wire.Leased(LeaseId(300), (NUMBER,), (INODE,), InodeNumber(20), InodeNumber(36)))
 ANSWERS.append(wire.Standing((LeaseId(300),), (LeaseId(301),)))
 ANSWERS.append(wire.LeasesRecalled((LeaseId(301),)))
+ANSWERS.append(wire.Logged(RequestNumber(6)))
 
 
 def test_every_message_has_an_example() -> None:
@@ -125,7 +126,16 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/FORMATS.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.12.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.13.txt").read_text().splitlines()
+
+
+def test_what_was_said_before_there_were_early_words() -> None:
+    """A mount of then takes none; all else is said as it was."""
+    before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (12, 13))
+    (old,) = set(before) - set(now)
+    hello = wire.decode_request(bytes.fromhex(old.removeprefix("Hello ")))
+    assert isinstance(hello, wire.Hello)
+    assert (hello, hello.takes_logged) == (REQUESTS[0], False)
 
 
 def test_what_was_said_before_there_were_disk_caches() -> None:

@@ -161,7 +161,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v8.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v8.1.txt").read_text().splitlines()
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
@@ -204,6 +204,17 @@ def test_what_version_7_says() -> None:
     assert wire.decode_peer_request(bytes.fromhex(grown.removeprefix("AskSync "))) in REQUESTS
     new = {line.split()[0] for line in now - before} - {"AskSync"}
     assert {wire.protocol_of(request) for request in REQUESTS if type(request).__name__ in new} == {8}
+
+
+def test_what_was_said_before_there_were_early_words() -> None:
+    """An older follower asks for none; an older leader passes the field over, and its answer promises nothing."""
+    before, now = (set((GOLDEN / f"peer_messages_v{one}.txt").read_text().splitlines()) for one in ("8", "8.1"))
+    old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
+    assert old.keys() == {"Forward", "Traced", "Accepted"}
+    assert wire.decode_peer_request(old["Forward"]) == wire.Forward((OPERATION,), durable=False)
+    assert wire.decode_peer_reply(old["Accepted"]) == wire.Accepted(durable=False)
+    longer = msgspec.msgpack.encode([*msgspec.msgpack.decode(wire.encode_peer(REQUESTS[0])), True])
+    assert wire.decode_peer_request(longer) == REQUESTS[0]
 
 
 def test_heartbeats_have_only_grown() -> None:

@@ -22,7 +22,7 @@ from dwd.namespace.queries import list_directory
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwfs.calls import Call
-from dwfs.client import Client, NamespaceOperation
+from dwfs.client import Client, Early, NamespaceOperation
 from tests.unit.namespace.volume import Volume
 
 GIB = 1 << 30
@@ -44,6 +44,7 @@ class FakeClient(Client):
         self.unreachable: DwError | None = None  # of every call but a store
         self.open = trio.Event()  # stores wait for it
         self.open.set()
+        self.is_eventual = False  # stores that wait are said to be logged
         self.arriving = trio.Event()  # answers about inodes are on their way until then
         self.arriving.set()
         self.declines: deque[DwError] = deque()  # what becomes of the next that nobody waits for
@@ -135,9 +136,10 @@ class FakeClient(Client):
         return outcome
 
     async def store(
-        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool
+        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early = None
     ) -> wire.Stored:
         self.catch_up()
+        self._say(logged)
         await self.open.wait()
         if len(self.stores) % 2:
             self.catch_up()  # a store may be overtaken by what was told after it, or not
@@ -151,13 +153,19 @@ class FakeClient(Client):
         inodes = (self._inode(file.number) for file in files)
         return wire.Stored(tuple(inode for inode in inodes if inode is not None), self.available)
 
-    def begin_store(self, files: tuple[FileData, ...], *, durable: bool) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: Early = None) -> Call:
         """Answered at once, whenever nothing holds stores back."""
         call = Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable), [], 0.0, 0.0, 0)
         if self.open.is_set() and not self.failures:
             self.catch_up()
             call.reply = self._store(files, b"", durable=durable)
+        else:
+            self._say(logged)
         return call
+
+    def _say(self, logged: Early) -> None:
+        if self.is_eventual and logged is not None:
+            logged()
 
     async def stored(self, call: Call) -> wire.Stored:
         assert isinstance(call.request, wire.Store)

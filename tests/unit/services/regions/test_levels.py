@@ -11,9 +11,9 @@ from trio.testing import MockClock
 
 from dwd.model.errors import Unreachable
 from dwd.model.ids import InodeNumber
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode
 from dwd.namespace import region_rows
-from dwd.namespace.commands import MakeNode
+from dwd.namespace.commands import FileData, MakeNode
 from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import next_realm, shown
 from dwd.namespace.region_commands import PutRealm
@@ -71,6 +71,24 @@ async def test_reads_of_a_line(level: str, lost: str, reads: str, autojump_clock
             world.lost.add(one if lost == "the home" else three)
         for left in world.regions.keys() - world.lost:
             assert await world.regions[left].read() == {"go on": {b"before"}, "stop": None}[reads]
+
+
+@pytest.mark.parametrize("level", GeoLevel)
+async def test_where_the_leaders_disk_is_enough(level: GeoLevel, autojump_clock: MockClock) -> None:
+    """At level eventual; not where the bytes would be refused, nor while the bound of the lag holds changes back."""
+    async with running(*three_sites(), level=level, voters=()) as world:
+        home, other, _ = world.regions.values()
+        async with pulling(world):
+            files = [FileData(home.site.make(b"file").number, mtime=1)]
+            await trio.sleep(1)
+        assert home.levels.is_eventual(files) == (level is GeoLevel.EVENTUAL)
+        assert other.site.find(b"file") is not None
+        assert not other.levels.is_eventual(files)
+        assert not home.levels.is_eventual([*files, FileData(home.site.next_number, mtime=1)])
+        home.levels.target = LagTarget(0, is_bound=True)
+        for name in (b"unshipped", b"later"):
+            home.site.make(name)
+        assert not home.levels.is_eventual(files)
 
 
 async def test_a_level_holds_in_every_region_that_writes(autojump_clock: MockClock) -> None:
