@@ -275,7 +275,7 @@ class Flusher:
                 break
             else:  # another fsync of this file, or an earlier one, has bytes in the air that these would overtake
                 await self._landed(list(file.flights))
-        await self._landed(flights, early=early)
+        await self._landed(list(file.flights), early=early)  # who has waited beside us may have taken our bytes
         return durable and bool(flights)
 
     async def _landed(self, flights: list[Flight], *, early: bool = False) -> None:

@@ -2,6 +2,7 @@
 
 import errno
 import os
+from collections.abc import Awaitable, Callable
 
 import pytest
 import trio
@@ -53,6 +54,31 @@ async def test_fsync_sends_and_returns_when_it_is_durable(world: World, autojump
     await world.files.fsync(fh)
     assert len(world.client.stores) == world.client.asked_for(Barrier) == 1
     assert world.stored(made.number) == b"x" * KIB
+
+
+async def test_fsync_waits_for_bytes_that_a_close_has_sent(world: World, autojump_clock: MockClock) -> None:
+    """Both have waited for an earlier flight, and whoever wakes first takes all that was written since."""
+    world.welcome(exclusive=False)
+    made, fh = await world.open()
+    seen: list[bytes] = []
+
+    async def end(by: Callable[[int], Awaitable[None]]) -> None:
+        await by(fh)
+        seen.append(world.stored(made.number))
+
+    earlier = world.client.open = trio.Event()
+    await world.files.write(fh, 0, b"old")
+    await trio.sleep(FLUSH_AGE_S)
+    await world.files.write(fh, 0, b"new")
+    async with trio.open_nursery() as nursery:
+        for by in (world.files.flush, world.files.fsync):
+            nursery.start_soon(end, by)
+        await trio.testing.wait_all_tasks_blocked()
+        world.client.open = trio.Event()
+        earlier.set()
+        await trio.testing.wait_all_tasks_blocked()
+        world.client.open.set()
+    assert seen == [b"new"] * 2
 
 
 async def test_fsync_gives_up_within_the_bound_and_keeps_the_bytes(world: World, autojump_clock: MockClock) -> None:
