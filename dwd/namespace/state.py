@@ -275,6 +275,11 @@ class State:
         raw = self.store.get(keys.contents(number))
         return () if raw is None else records.CONTENTS.decode(raw).placed
 
+    def named_at(self, number: SegmentId) -> LogIndex:
+        """When the last bytes of a segment that is in use were laid into a file."""
+        raw = self.store.get(keys.contents(number))
+        return self.volume.changed if raw is None else records.CONTENTS.decode(raw).changed
+
     def inline_bytes(self, number: InodeNumber) -> int:
         """How many bytes of a file are inline."""
         raw = self.store.get(keys.inline(number))

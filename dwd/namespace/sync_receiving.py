@@ -8,6 +8,7 @@ again, and what was copied is not sent anew. Indices say what is sent; and what 
 
 from collections.abc import Generator, Iterator, Sequence
 from collections.abc import Set as AbstractSet
+from itertools import chain, pairwise
 from typing import Final, TypeAlias
 
 import attrs
@@ -190,11 +191,16 @@ class _CatchUp:
         contests = tuple(copy.contest for copy in files if copy.contest is not None)
         if rows or holes:
             yield Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
-        for pieces in _grouped(piece for copy in files for piece in _pieces(copy)):
+        groups = _grouped(piece for copy in files for piece in _pieces(copy))
+        doubted = min((copy.inode.number for copy in files if copy.inode.number in self._doubts.content), default=None)
+        for pieces, following in pairwise(chain(groups, [()])):
             data = yield Fetch(pieces)
             if not isinstance(data, StoreData):
                 raise BadRequest(f"{type(data).__name__} is not what was to be fetched")
-            yield Transfer(self._region, self._upto, data=data)
+            unfinished = (following or pieces[-1:])[0][0]  # those before it are whole, and stay if this is broken off
+            through = min(unfinished, doubted or unfinished) - 1
+            is_further = through >= files[0].inode.number
+            yield Transfer(self._region, self._upto, InodeNumber(through if is_further else 0), data=data)
         ended = (copy.inode for copy in files if copy.end == FILE_BYTES_MAX)
         if mended := tuple(inode for inode in ended if inode.number in self._doubts.content):
             yield Transfer(self._region, self._upto, inodes=mended)

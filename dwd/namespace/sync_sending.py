@@ -1,12 +1,14 @@
 """The side of a whole sync that has the realms: answers over one snapshot of its state, each of bounded size."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache, partial
 from typing import Final
 
-from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex
+from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId
+from dwd.model.segment import Extent
 from dwd.namespace import keys, merge_rows, merging, records, region_rows, taking_over
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
@@ -75,6 +77,7 @@ def _sent(state: State, wanted: Wanted) -> dict[RealmId, RealmRecord]:
 def _inodes(state: State, wanted: Wanted) -> Portion:
     realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
     roots, again = set(wanted.roots), set(wanted.again)
+    named_at = None if merging.has_merging(state) else cache(state.named_at)
     present: list[InodeNumber] = []
     files: list[FileCopy] = []
     room, number, rows = _BYTES_MAX, wanted.place[0], 0
@@ -91,7 +94,7 @@ def _inodes(state: State, wanted: Wanted) -> Portion:
         if not whole and (not ours or (inode.changed <= seen and number not in again)):
             continue
         within = wanted.place[1] if number == wanted.place[0] else 0
-        copy = _file(state, inode, within, seen)
+        copy = _file(state, inode, within, partial(_is_new, seen, named_at))
         files.append(copy)
         room -= _ROW_BYTES * (4 + len(copy.extents)) + sum(len(name) + len(value) for name, value in copy.xattrs)
         if copy.end < FILE_BYTES_MAX:
@@ -105,7 +108,17 @@ def _next(wanted: Wanted, number: InodeNumber, rows: int) -> Place:
     return InodeNumber(min(last + 1, EVERY_INODE)), 0
 
 
-def _file(state: State, inode: Inode, begin: int, since: LogIndex) -> FileCopy:
+def _is_new(since: LogIndex, named_at: Callable[[SegmentId], LogIndex] | None, extent: Extent) -> bool:
+    """What a write leaves of an extent is a new row, of bytes that have stood there since their segment was named.
+
+    Not where realms merge, or did (no `named_at`): there bytes that were laid over may come back.
+    """
+    if extent.changed <= since:
+        return False
+    return not since or named_at is None or extent.inline or named_at(extent.segment) > since
+
+
+def _file(state: State, inode: Inode, begin: int, is_lacking: Callable[[Extent], bool]) -> FileCopy:
     xattrs: tuple[tuple[bytes, bytes], ...] = ()
     if not begin and inode.xattr_bytes:
         rows = state.store.range(*keys.rows_of(b"X", inode.number))
@@ -113,7 +126,7 @@ def _file(state: State, inode: Inode, begin: int, since: LogIndex) -> FileCopy:
     found = list(state.extents(inode.number, begin, FILE_BYTES_MAX, _PIECE_ROWS))
     extents: list[tuple[int, int, bool]] = []
     for offset, extent in found:
-        is_new = extent.changed > since
+        is_new = is_lacking(extent)
         if extents and sum(extents[-1][:2]) == offset and extents[-1][2] == is_new:
             extents[-1] = (extents[-1][0], extents[-1][1] + extent.length, is_new)
         else:

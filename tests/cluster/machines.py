@@ -66,6 +66,7 @@ class Machine:
     disk: SmallDisk | None = None  # that all it has lies on
     witness: bool = False
     clock: Path | None = None  # of the daemon that serve() begins (own_clock.py)
+    module: str = "dwd"  # that serve() runs, unless it has a clock
     daemon: subprocess.Popen[bytes] | None = None
     mount_pid: int | None = None
     past: list[int] = attrs.field(factory=list)
@@ -121,7 +122,7 @@ class Machine:
 
     def launch(self) -> None:
         """Run its daemon, and do not wait until it serves."""
-        program = ["dwd"] if self.clock is None else ["tests.cluster.own_clock", str(self.clock)]
+        program = [self.module] if self.clock is None else ["tests.cluster.own_clock", str(self.clock)]
         with (self.root / f"{self.name}.log").open("ab") as log:
             argv = [*self._there, sys.executable, "-m", *program, "serve", "--data", str(self.data)]
             self.daemon = subprocess.Popen(argv, stdout=log, stderr=log, env=environment())

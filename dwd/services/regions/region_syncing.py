@@ -2,7 +2,8 @@
 
 Rules: what is here is a mixture until the last part is logged, and the state says so. What is next is decided by
 dwd.namespace.sync_receiving; its commands are logged in order, while bytes for those that follow are on their way.
-Broken off, it begins again, and what was copied is not sent anew. A comparison follows it (region_comparing.py).
+Broken off, it begins again, and files that were copied are not sent anew. One that was not whole is, so bytes wait a
+while for a link that is cut. A comparison follows it (region_comparing.py).
 """
 
 import logging
@@ -35,11 +36,13 @@ from dwd.wire.region_messages import (
     SyncBegun,
 )
 
+_T = TypeVar("_T")
 _ReplyT = TypeVar("_ReplyT", bound=RegionReply)
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 60.0
 _AT_ONCE_MAX: Final = 8  # segments on their way; then the next step waits
 _AGAIN_S: Final = 1.0
+_TRIES_MAX: Final = 300  # of bytes, while the other region cannot be reached; then the sync is broken off
 _TO_COME: Final = Protection(1, 0)
 
 
@@ -166,13 +169,28 @@ class RegionSyncer:
 
     async def _fetch(self, coming: _Coming, request: FetchFiles) -> None:
         try:
-            segment = await self._way.store(request.length, None, request)
+            segment = await self._patiently(partial(self._way.store, request.length, None, request))
         except DwError as failure:
             if not isinstance(failure, Unreachable):
                 self._do_without_doubted_bytes()
             raise
         self._unnamed[segment.id] = coming.segment = segment
         coming.here.set()
+
+    async def _patiently(self, fetch: Callable[[], Awaitable[_T]]) -> _T:
+        """Raises what the last try does."""
+        for _ in range(_TRIES_MAX - 1):
+            try:
+                fetched = await fetch()
+            except Unreachable as failure:
+                if not self._progress.problem:
+                    _log.warning("a whole sync of region %d waits for it: %s", self._way.region, failure)
+                self._progress.problem = str(failure)
+                await trio.sleep(_AGAIN_S)
+            else:
+                self._progress.problem = ""
+                return fetched
+        return await fetch()
 
     def _do_without_doubted_bytes(self) -> None:
         """If the home cannot read them, no sync that asks for them ends, and nothing else comes meanwhile."""

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from dwd.model.ids import ROOT, Epoch, InodeNumber, LogIndex, NodeId, inode_bucket, segment_id
 from dwd.model.inode import Inode
 from dwd.model.region import REGIONS_MAX, ROOT_REALM, RealmMode, RegionId, RegionStanding, realm_id
-from dwd.namespace import outbox, realms, region_rows, strays
+from dwd.namespace import outbox, realms, region_rows, strays, sync_receiving
 from dwd.namespace.commands import (
     FileData,
     Link,
@@ -254,6 +254,37 @@ def test_a_sync_that_was_broken_off_goes_on(pair: tuple[Site, Site]) -> None:
     assert sync(one, two, told=then)
     (again,) = (step for step in then if isinstance(step, Fetch))
     assert [number for number, _, _ in again.pieces] == [files[0].number]
+    assert one.view() == two.view()
+
+
+def test_a_sync_keeps_the_files_that_it_has_whole(pair: tuple[Site, Site], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also of one answer, whose bytes may take hours; here it is broken off within the third file."""
+    one, two = pair
+    monkeypatch.setattr(sync_receiving, "SEGMENT_BYTES_MAX", 4)
+    files = [one.make(b"%d" % number).number for number in range(4)]
+    for number in files:
+        one.write(number, 0, b"in parts")
+    one.do(Acked(two.region, one.state.volume.changed))
+    assert not sync(one, two, 3 + 2 * 5)
+    assert two.read(files[2]) == b"in p\0\0\0\0"
+    then: list[object] = []
+    assert sync(one, two, told=then)
+    assert {step.pieces[0][0] for step in then if isinstance(step, Fetch)} == set(files[2:])
+    assert one.view() == two.view()
+
+
+def test_what_is_left_of_an_extent_is_not_sent_again(pair: tuple[Site, Site]) -> None:
+    """Its row is new, and its bytes are not."""
+    one, two = pair
+    number = one.make(b"large").number
+    one.write(number, 0, b"before, and behind")
+    ship(one, two)
+    one.write(number, 8, b"AND")
+    one.do(SetAttributes(number, size=15))
+    one.do(Acked(two.region, one.state.volume.changed))
+    told: list[object] = []
+    assert sync(one, two, told=told)
+    assert [step.pieces for step in told if isinstance(step, Fetch)] == [((number, 8, 3),)]
     assert one.view() == two.view()
 
 

@@ -1,0 +1,13 @@
+"""`python -m tests.regions.short_outbox ...`: the command dwd with an outbox of a few rows, soon overrun."""
+
+import sys
+from typing import Final
+from unittest.mock import patch
+
+ROWS: Final = 8
+
+if __name__ == "__main__":
+    from dwd.cli import main
+
+    with patch("dwd.namespace.outbox.OUTBOX_ROWS_MAX", ROWS):
+        sys.exit(main())

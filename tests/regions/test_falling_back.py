@@ -1,0 +1,101 @@
+"""A region was away for longer than the outbox of its home reaches back: what crosses the link then."""
+
+import os
+from collections.abc import Callable
+from typing import Final
+
+import pytest
+
+from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.units import KIB, MIB
+from tests.mount.volume import wait_until
+from tests.regions import short_outbox
+from tests.regions.sites import Site
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+_FOLDERS, _FILES = 10, 100  # in each
+_SMALL, _LARGE = 4 * KIB, 16 * MIB
+_FELL_BACK: Final = "does not reach back"
+_SYNCED: Final = "all of region 1 is here"
+_EQUAL: Final = "compared with region 1: 0 inodes differ, 0 changed meanwhile"
+
+
+@pytest.fixture
+def even(sites: Callable[[str], Site]) -> tuple[Site, Site]:
+    """Two regions that have 1,000 small files and a large one."""
+    home, away = sites("home"), sites("away")
+    home.stop()
+    home.module = short_outbox.__name__
+    home.serve()
+    here = home.mount()
+    for folder in range(_FOLDERS):
+        (here / str(folder)).mkdir()
+        for name in range(_FILES):
+            (here / f"{folder}/{name}").write_bytes(os.urandom(_SMALL))
+    (here / "large").write_bytes(os.urandom(_LARGE))
+    home.unmount()
+    away.enter(home)
+    _wait_until_compared(away, 0)
+    home.mount()
+    return home, away
+
+
+def _wait_until_compared(away: Site, since: int) -> None:
+    """A whole sync has ended, and behind it the Merkle trees were equal."""
+    wait_until(lambda: _EQUAL in away.log[since:].partition(_SYNCED)[2], "it is synced, and compared", 60)
+    assert away.log[since:].count(_SYNCED) == 1, "the comparison has found something to mend"
+
+
+def _change_some(home: Site) -> None:
+    """More changes than the outbox keeps, of each kind."""
+    here = home.path
+    for folder in range(short_outbox.ROWS):
+        (here / f"{folder}/1").write_bytes(os.urandom(_SMALL))
+    with (here / "large").open("r+b") as file:
+        file.seek(_LARGE // 2)
+        file.write(os.urandom(_SMALL))
+        file.flush()
+        os.fsync(file.fileno())
+    (here / "0/2").unlink()
+    (here / "0/3").rename(here / "1/moved")
+    (here / "0/4").chmod(0o600)
+    (here / "9").rename(here / "8/below")
+
+
+def _away_while(home: Site, away: Site, work: Callable[[], object]) -> tuple[int, int]:
+    """Cut the link, and mend it behind the work; how long the log was then, and what had crossed."""
+    home.wire.sever()
+    work()
+    home.unmount()
+    marks = len(away.log), home.wire.bytes
+    home.wire.mend()
+    return marks
+
+
+def test_only_what_differs_crosses_and_a_cut_loses_little(even: tuple[Site, Site]) -> None:
+    """First a few changes in a large tree; then four segments of bytes, and a cut within the last."""
+    home, away = even
+    since, before = _away_while(home, away, lambda: _change_some(home))
+    _wait_until_compared(away, since)
+    assert _FELL_BACK in away.log[since:]
+    assert home.wire.bytes - before < 64 * KIB  # 36 KiB were written, of 20 MiB
+
+    def work() -> None:
+        (home.path / "new").write_bytes(os.urandom(4 * SEGMENT_BYTES_MAX))
+        for name in range(short_outbox.ROWS):
+            (home.path / f"behind-{name}").touch()
+
+    home.mount()
+    home.wire.rate = 2 * SEGMENT_BYTES_MAX
+    since, before = _away_while(home, away, work)
+    wait_until(lambda: home.wire.bytes - before > 3.5 * SEGMENT_BYTES_MAX, "most has crossed", 60)
+    home.wire.sever()
+    wait_until(lambda: "waits for it" in away.log[since:], "the sync has noticed")
+    before = home.wire.bytes
+    home.wire.mend()
+    _wait_until_compared(away, since)
+    assert home.wire.bytes - before < 1.1 * SEGMENT_BYTES_MAX  # the one that was on the link
+    here, there = home.mount(), away.mount()
+    for name in ("large", "new", "0/1", "1/moved"):  # the trees know all but bytes
+        assert (here / name).read_bytes() == (there / name).read_bytes()
