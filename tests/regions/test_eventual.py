@@ -87,7 +87,11 @@ def _what_waits_for_a_majority(region: Cluster, at: Machine, away: Sequence[Mach
         f"{level}/{end}-of-{len(region.machines)}" for level in ("eventual", "local") for end in ("fsync", "close")
     ]
     files = [_new(at.path / path) for path in paths]
-    with ThreadPoolExecutor(len(files)) as threads, _stopped([machine.pid for machine in away]):
+    with ExitStack() as stack:
+        for file in files[::2]:
+            stack.callback(os.close, file)
+        threads = stack.enter_context(ThreadPoolExecutor(len(files)))
+        stack.enter_context(_stopped([machine.pid for machine in away]))
         ends = zip(files, [os.fsync, os.close] * 2, strict=True)
         asked = [threads.submit(_written, file, b"bytes", end) for file, end in ends]
         for eventual in asked[:2]:
@@ -96,8 +100,6 @@ def _what_waits_for_a_majority(region: Cluster, at: Machine, away: Sequence[Mach
         assert not wait(asked[2:], _LONG_S).done
     for local in asked[2:]:
         local.result()
-    for file in files[::2]:
-        os.close(file)
     for path in paths:
         _wait_for(region, path, b"bytes")
 

@@ -12,6 +12,7 @@ from dwd.model.limits import LEASE_TERM_S
 from dwd.namespace.commands import FileData, SetAttributes
 from dwd.wire.messages import Stored
 from dwfs.cache.leases import Lease
+from dwfs.client import Early
 from tests.unit.dwfs.engine.conftest import World
 from tests.unit.dwfs.engine.test_directories import listed
 
@@ -59,8 +60,10 @@ async def test_the_file_is_as_long_as_the_other_left_it(
     """Not as long as the bytes that seem to be on their way would make it."""
     store, is_stored = world.client.store, trio.Event()
 
-    async def late(files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool) -> Stored:
-        stored = await store(files, payload, durable=durable)
+    async def late(
+        files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early
+    ) -> Stored:
+        stored = await store(files, payload, durable=durable, logged=logged)
         is_stored.set()
         await trio.sleep(LEASE_TERM_S + 1)
         return stored
