@@ -121,7 +121,10 @@ class Leadership:
         """How many of the next ticks will do nothing but pass."""
         if not self._is_quiet or self._granting.is_wanted or self._lease.is_wanted:
             return 0
-        return max(0, min(QUIET_TICKS - self._silent_ticks, ELECTION_TICKS - self._elapsed) - 1)
+        until = QUIET_TICKS - self._silent_ticks
+        if not all(progress.heard for progress in self.progress.values()):  # else the next check of the quorum passes
+            until = min(until, ELECTION_TICKS - self._elapsed)
+        return max(0, until - 1)
 
     @property
     def _is_quiet(self) -> bool:
@@ -189,6 +192,8 @@ class Leadership:
     def commit(self) -> bool:
         """Raise the commit index as far as a quorum allows, and do what waited for it. Returns whether it rose."""
         if self._lease.forbids_commit:
+            return False
+        if self._log.committed == self._log.last_index:
             return False
         granting = self._granting
         if not self._replication.commit(granting.told(self._replication.reached, self.progress), granting.readers):

@@ -45,6 +45,13 @@ class Nap:
         self._ahead = idle + 1
         return True
 
+    def lengthen(self, now: float, idle: int) -> bool:
+        """So many of the next ticks do nothing now: a leader was heard. Returns whether to wake later."""
+        if now >= self.ends or self._ahead >= idle + 1:
+            return False  # who is being woken would tell of ticks that are not over
+        self._ahead = idle + 1
+        return True
+
     def end(self) -> int:
         """The time has come: of how many ticks the node is to be told."""
         ahead, self._ahead = self._ahead, 0

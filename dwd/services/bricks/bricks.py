@@ -1,7 +1,7 @@
 """The set of bricks of this node: which are open, what each may be used for, and the evidence.
 
 Rules: a brick is in `online()` only while its folder is there and has the superblock that it was opened with;
-descriptors that are still open do not count. Every brick is looked at each second (of another node: each third), and at
+descriptors that are still open do not count. Every brick is looked at now and then (look_periods.py), and at
 once after an error; one that is gone comes back only with the same uuid. A disk may hang at any call: threads make all.
 """
 
@@ -24,6 +24,7 @@ from dwd.placement.rendezvous import Candidate
 from dwd.ports import Brick, BrickSpace
 from dwd.services.bricks.conditions import BrickCondition, Condition
 from dwd.services.bricks.in_service import InService
+from dwd.services.bricks.look_periods import LookPeriods
 from dwd.services.bricks.standpoint import Standpoint
 from dwd.services.timing.allowance import allowing
 from dwd.services.timing.beats import until_next_beat
@@ -31,7 +32,6 @@ from dwd.services.timing.beats import until_next_beat
 _T = TypeVar("_T")
 
 _PERIOD_S: Final = 1.0
-_FAR_PERIOD_S: Final = 2.5  # so each third beat, of bricks of other nodes: a question costs both some work
 _PERIOD_S_MIN: Final = 0.05  # between two rounds, however many errors there are
 _ANSWER_S_MAX: Final = 5.0  # to a probe: a brick that takes longer counts as gone
 _PROBES_MAX: Final = 8  # threads; one that hangs keeps its thread until the disk answers
@@ -75,6 +75,7 @@ class Bricks:
         self._threads = trio.CapacityLimiter(_PROBES_MAX)
         self._doubt = trio.Event()
         self._appearances = 0
+        self._looks = LookPeriods()
         self._standpoint: Standpoint | None = None
         self.changed = trio.Event()  # replaced whenever the set, a record or a condition changes
 
@@ -251,6 +252,7 @@ class Bricks:
         place = self._places.get(number)
         if place is None:
             return
+        self._looks.stir()
         evidence = against(failure)
         if evidence is not None or seconds is not None:
             place.health.observe(trio.current_time(), seconds or 0.0, evidence)
@@ -293,6 +295,7 @@ class Bricks:
         async with trio.open_nursery() as nursery:
             while True:
                 doubted, self._doubt = self._doubt.is_set(), trio.Event()
+                self._looks.begin_round(trio.current_time())
                 for place in list(self._places.values()):
                     if place.look is None and (doubted or self._is_due(place)):
                         nursery.start_soon(self._look, place)
@@ -303,8 +306,8 @@ class Bricks:
                     await self._doubt.wait()
 
     def _is_due(self, place: _Place) -> bool:
-        near = place.record.node == self._here
-        return near or place.brick is None or trio.current_time() - place.looked >= _FAR_PERIOD_S
+        unseen_s = trio.current_time() - place.looked
+        return place.brick is None or self._looks.is_due(unseen_s, is_near=place.record.node == self._here)
 
     async def inspect(self, number: BrickId) -> bool:
         """Look at a brick now; whether it is here."""
@@ -420,6 +423,7 @@ class Bricks:
         self.in_service = InService(self._wanted_level, self.records().values())
         taking = (place.record.domain for place in self._places.values() if _takes_new(place))
         self.level = level_to_spread_over(self._wanted_level, taking)
+        self._looks.stir()
         self.changed.set()
         self.changed = trio.Event()
 

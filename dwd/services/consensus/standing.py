@@ -66,6 +66,8 @@ class Standing:
         """
         if self.alone and self.now.leads and self.now.settled and self._node.configuration is self._members:
             return False
+        if not self.alone and self._is_as_before():
+            return False
         self._members = self._node.configuration
         position = self._position()
         done = position.leads and self._node.configuration_at(self._node.log.applied) is self._members
@@ -79,6 +81,13 @@ class Standing:
         changed, self.changed = self.changed, trio.Event()
         changed.set()
         return True
+
+    def _is_as_before(self) -> bool:
+        """Of a group at rest, without the work of finding all out: this is asked at every turn."""
+        node, now = self._node, self.now
+        is_same = now.term == node.term and now.role is node.role and now.leader == node.leader
+        at_rest = now.settled and (now.leads or now.role is not Role.LEADER)
+        return is_same and at_rest and node.configuration is self._members and not self.is_sole
 
     def hear(self, message: Message) -> None:
         """Note who is alive: the leader, by what only leaders say, and its followers, by their answers."""

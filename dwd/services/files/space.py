@@ -77,13 +77,17 @@ class SpaceKeeper:
         otherwise.
         """
         now = trio.current_time()
-        self._look(now)
-        if self._outdated.is_set():  # the first store after a roomy brick came back must not be refused
-            self._outdated = self._bricks.changed
-            self._count()
         if now - self._asked_at > (_FRESH_S if self._available < _PLENTY_BYTES else _FRESH_WITH_PLENTY_S):
             self._asked_at = now
             self._asked.set()
+        return self.last_room()
+
+    def last_room(self) -> Room:
+        """The same for who only watches: bricks are not measured for it, so it may be ten seconds old."""
+        self._look(trio.current_time())
+        if self._outdated.is_set():  # the first store after a roomy brick came back must not be refused
+            self._outdated = self._bricks.changed
+            self._count()
         return Room(self._left, self._metadata_free)
 
     def total(self) -> int:

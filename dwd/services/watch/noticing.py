@@ -20,7 +20,7 @@ def every_symptom(
     yield from administration.symptoms()
     yield from few_mirror_symptoms(administration.facts.mirrors(), alone=administration.consensus.alone)
     if administration.register.bricks.rooms():  # before they were measured nothing is known
-        room, used = administration.space.room(), administration.metadata.state.volume.used
+        room, used = administration.space.last_room(), administration.metadata.state.volume.used
         yield from room_symptoms(room, used, history.forecast(room.available), METADATA_FLOOR_BYTES)
     if administration.consensus.leads:
         yield from scrub_symptoms(scrubber.status())

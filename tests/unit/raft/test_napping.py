@@ -64,3 +64,15 @@ def test_no_tick_is_lost_or_told_of_twice(events: list[tuple[int, int]], idle: i
         assert told == now // TICK
         nap.shorten(idle_then)
         assert now < nap.ends <= now + (idle_then + 1) * TICK
+
+
+def test_a_nap_grows_when_the_leader_is_heard_unless_it_is_over() -> None:
+    """Else a follower would wake for an election that is off; and one that is woken would tell of ticks to come."""
+    nap = Nap(TICK)
+    nap.begin(0, 4)
+    assert nap.passed(2 * TICK) == 2
+    assert nap.lengthen(2 * TICK, 6)
+    assert nap.ends == 9 * TICK
+    assert not nap.lengthen(2 * TICK, 3)
+    assert not nap.lengthen(9 * TICK, 20)
+    assert nap.end() == 7
