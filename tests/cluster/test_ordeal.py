@@ -14,7 +14,7 @@ pytestmark = [
     pytest.mark.skipif(not can_run(), reason="needs network namespaces and loop devices, and root for them"),
 ]
 
-_SECONDS = float(os.environ.get("DWFS_TEST_FAULTS_S", "80"))  # of faults; making and checking take as long again
+_SECONDS = float(os.environ.get("DWFS_TEST_FAULTS_S", "180"))  # of faults; making and checking take as long again
 _SEED = os.environ.get("DWFS_TEST_FAULTS_SEED")
 
 
