@@ -44,6 +44,7 @@ from dwd.wire.verb import AuditClass
 _log = logging.getLogger("dwd")
 _TOLD_AFTER_S = 5.0  # by then it has seen the bricks of the others
 _TOLD_EVERY_S = 5.0
+_YOUNG_OBJECTS_MAX = 8000  # until the collector looks; at Python's 700 it looks at every request that is under way
 
 
 def serve(options: ServeOptions) -> int:
@@ -112,6 +113,7 @@ def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:
 async def _serve(options: ServeOptions) -> None:
     async with open_node(options, existing=options.existing) as node, AsyncExitStack() as stack:
         gc.freeze()  # what is there by now stays: the collector need not look at all of it time and again
+        gc.set_threshold(_YOUNG_OBJECTS_MAX)
         stop = trio.Event()
         # Before anybody can see that it serves: who then tells it to stop must find it listening.
         signals = stack.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
@@ -205,7 +207,7 @@ async def _tell_problems(node: Node) -> None:
             _log.warning("%s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
         for symptom in gone:
             _log.info("over: %s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
-        await next_beat(_TOLD_EVERY_S)  # with health's own look: each has all bricks measured, unless they just were
+        await next_beat(_TOLD_EVERY_S)  # with health's own look
 
 
 async def _give_back_memory() -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from dwd.namespace import keys
 
-_ENTRIES: Final = ord("D")
+ENTRIES: Final = b"D"  # the table
 _DIRECTORY_BYTES: Final = 9  # with so many all keys of one directory begin
 _BITS: Final = 1 << 23  # 1 MiB
 _NAMES_MAX: Final = 1 << 20  # then one bit in eight is set, and so many looks are in vain
@@ -39,7 +39,7 @@ class NameFilter:
 
     def add(self, key: bytes) -> None:
         """There may be such a row from now on."""
-        if key and key[0] == _ENTRIES:
+        if key[:1] == ENTRIES:
             bit = hash(key) % _BITS
             self._bits[bit >> 3] |= 1 << (bit & 7)
             self._names += 1
@@ -54,10 +54,10 @@ class NameFilter:
     def missed(self, key: bytes) -> None:
         """The file was asked for a row in vain: more will be, in that directory. Raises what reading the file does."""
         directory = key[:_DIRECTORY_BYTES]
-        is_entry = len(key) > _DIRECTORY_BYTES and key[0] == _ENTRIES
+        is_entry = len(key) > _DIRECTORY_BYTES and key[:1] == ENTRIES
         if not is_entry or directory in self._is_whole or len(self._is_whole) >= _DIRECTORIES_MAX:
             return
-        found = self._keys_in_file(*keys.rows_of(b"D", keys.number_of(key)), _SURVEY_ROWS)
+        found = self._keys_in_file(*keys.rows_of(ENTRIES, keys.number_of(key)), _SURVEY_ROWS)
         self._is_whole[directory] = len(found) < _SURVEY_ROWS
         for one in found:
             self.add(one)

@@ -48,6 +48,9 @@ class ReachFile:
 
     def keep(self, end: WalEnd) -> None:
         """The same; if it was longer, it stays so: several threads sync. Blocks. Raises StoreFailed."""
+        kept, bound = self._kept, self._bound
+        if bound == kept.bound and (not bound or (end.file, end.length) <= (kept.file, kept.length)):
+            return  # as after nearly every sync
         with self._writing:
             self._put(max(end, self.end))
 

@@ -5,6 +5,7 @@ row discards it here.
 """
 
 from collections import OrderedDict
+from collections.abc import Set as AbstractSet
 from typing import Final
 
 _ROW_BYTES: Final = 220  # what CPython takes for a row beyond its bytes: two objects and a place in the map (measured)
@@ -41,9 +42,9 @@ class RowCache:
         while self._used > self._bytes_max:
             self._used -= _cost(*self._rows.popitem(last=False))
 
-    def discard(self, key: bytes) -> None:
-        """Forget a row, if it is in here."""
-        if key in self._rows:
+    def discard(self, keys: AbstractSet[bytes]) -> None:
+        """Forget those of these rows that are in here."""
+        for key in self._rows.keys() & keys:
             self._used -= _cost(key, self._rows.pop(key))
 
 

@@ -7,13 +7,12 @@ small ones are looked at each second. Keys never leave; a removed row is a None.
 
 from collections import defaultdict
 from collections.abc import Iterator
-from heapq import merge
 from itertools import islice
 from typing import Final
 
 from sortedcontainers import SortedList
 
-_RUN_ROWS: Final = 24_576  # sorted at a time, so most batches whole: 5 ms, as long as any thread may run alone
+_RUN_ROWS: Final = 24_576  # sorted at a time: 5 ms, as long as any thread may run alone
 
 
 class RowOverlay:
@@ -41,7 +40,8 @@ class RowOverlay:
     def in_order(self) -> Iterator[tuple[bytes, bytes | None]]:
         """All rows by key, for a file that takes them quickest so."""
         keys = iter(self.rows)
-        runs: list[list[bytes]] = []
+        ordered: list[bytes] = []
         while run := sorted(islice(keys, _RUN_ROWS)):
-            runs.append(run)
-        return ((key, self.rows[key]) for key in merge(*runs))
+            ordered += run
+        ordered.sort()  # it finds the runs, and only merges them
+        return zip(ordered, map(self.rows.get, ordered), strict=True)

@@ -305,23 +305,27 @@ def unseal(path: Path, key: object, sealed: object) -> bytes:
     return value
 
 
-def _statements(rows: Iterable[tuple[bytes, bytes | None]]) -> Iterator[tuple[str, Sequence[bytes]]]:
-    """The rows as few large statements, bounded in rows and bytes. No key comes twice, so their order is free."""
-    puts: list[bytes] = []
+def _statements(rows: Iterable[tuple[bytes, bytes | None]]) -> Iterator[tuple[str, Sequence[bytearray]]]:
+    """The rows as few large statements, bounded in rows and bytes. No key comes twice, so their order is free.
+
+    Blobs are given as bytearrays: for each bytes object sqlite3 looks for an adapter, and makes two errors of that.
+    """
+    puts: list[bytearray] = []
     put_bytes = 0
-    deletes: list[bytes] = []
+    deletes: list[bytearray] = []
+    digest = xxhash.xxh3_64_digest
     for key, value in rows:
         if value is None:
-            deletes.append(key)
-        else:
-            puts += (key, _seal(key, value))
-            put_bytes += len(value)
+            deletes.append(bytearray(key))
+            if len(deletes) == _STATEMENT_ROWS:
+                yield _delete(_STATEMENT_ROWS), deletes
+                deletes = []
+            continue
+        puts += (bytearray(key), bytearray(value + digest(key + value)))  # as _seal()
+        put_bytes += len(value)
         if len(puts) == 2 * _STATEMENT_ROWS or put_bytes >= _STATEMENT_BYTES:
             yield _replace(len(puts) // 2), puts
             puts, put_bytes = [], 0
-        if len(deletes) == _STATEMENT_ROWS:
-            yield _delete(_STATEMENT_ROWS), deletes
-            deletes = []
     if puts:
         yield _replace(len(puts) // 2), puts
     if deletes:

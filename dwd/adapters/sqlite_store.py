@@ -6,9 +6,9 @@ with its log index, or not at all; what a crash takes from memory, the log puts 
 
 A read asks four places, the newest first: `pending` (changed since the last flush), `flushed` (the batch
 of the last flush: being written, and afterwards kept as a cache until the next one), the cache of rows
-read, the file. A removed key is a None in the first two, and hides the places behind. The cache never
-holds a key of the first two: put() and delete() discard it there. The file is not asked for a name that
-the filter knows to be nowhere.
+read, the file. A removed key is a None in the first two, and hides the places behind. What the cache has
+of a pending key is hidden, too, and is discarded when that batch is set apart. The file is not asked for a name
+that the filter knows to be nowhere.
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, Self
 
-from dwd.adapters.name_filter import NameFilter
+from dwd.adapters.name_filter import ENTRIES, NameFilter
 from dwd.adapters.row_cache import RowCache
 from dwd.adapters.row_overlay import RowOverlay
 from dwd.adapters.sqlite_file import SqliteFile
@@ -119,8 +119,8 @@ class SqliteStore:
             self._pending_bytes += len(value or b"") - len(rows[key] or b"")
         else:
             self._pending_bytes += len(key) + len(value or b"")
-            self._cache.discard(key)
-            self._names.add(key)
+            if key[:1] == ENTRIES:
+                self._names.add(key)
         rows[key] = value
         if self._collected is not None:
             self._collected[key] = value
@@ -159,6 +159,7 @@ class SqliteStore:
         if self._applied == self._durable:
             return False
         self._flushed, self._pending, self._pending_bytes = self._pending, RowOverlay(), 0
+        self._cache.discard(self._flushed.rows.keys())
         if self._names.is_spent:
             self._names = NameFilter(self._file.keys, self._flushed.rows)
         self._flush_index = self._applied

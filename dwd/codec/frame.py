@@ -25,6 +25,7 @@ _MAGIC: Final = b"dwf1"
 _FIELDS: Final = struct.Struct("<4sIIQ")
 _HEADER: Final = struct.Struct("<4sIIQI")
 HEADER_BYTES: Final = _HEADER.size
+_FIELD_BYTES: Final = _FIELDS.size
 _BUFFER_BYTES: Final = 64 * KIB
 _CHECK_MASK: Final = 0xFFFFFFFF
 
@@ -41,7 +42,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):  # one for each request, and
 def encode_header(correlation: int, body_length: int, payload_length: int) -> bytes:
     """The header of a frame whose body and payload follow it."""
     fields = _FIELDS.pack(_MAGIC, body_length, payload_length, correlation)
-    return fields + (xxhash.xxh3_64_intdigest(fields) & _CHECK_MASK).to_bytes(4, "little")
+    return fields + xxhash.xxh3_64_digest(fields)[:3:-1]  # that is big-endian
 
 
 def decode_header(raw: bytes | bytearray | memoryview, body_max: int, payload_max: int) -> tuple[int, int, int]:
@@ -51,7 +52,7 @@ def decode_header(raw: bytes | bytearray | memoryview, body_max: int, payload_ma
         BadRequest: it is no header of ours, or a length is over its limit.
     """
     magic, body_length, payload_length, correlation, check = _HEADER.unpack_from(raw)
-    if magic != _MAGIC or xxhash.xxh3_64_intdigest(bytes(raw[: _FIELDS.size])) & _CHECK_MASK != check:
+    if magic != _MAGIC or xxhash.xxh3_64_intdigest(raw[:_FIELD_BYTES]) & _CHECK_MASK != check:
         raise BadRequest("not a frame: the header's magic or checksum is wrong")
     if body_length > body_max or payload_length > payload_max:
         raise BadRequest(
@@ -74,6 +75,7 @@ class FrameReader:
         self.payload_max = payload_max  # may change: it holds for headers that are read from then on
         self._slack = slack
         self._buffer = bytearray(_BUFFER_BYTES)
+        self._view = memoryview(self._buffer)
         self._start = 0
         self._end = 0
         self._header: tuple[int, int, int] | None = None
@@ -88,7 +90,7 @@ class FrameReader:
             if self._filled < body_length:
                 return memoryview(self._body)[self._filled :]
             return memoryview(self._payload)[self._filled - body_length : payload_length]
-        return memoryview(self._buffer)[self._end :]
+        return self._view[self._end :]
 
     def received(self, count: int) -> list[Frame]:
         """Say that `count` bytes were put into space(); get the frames that are complete by it.
@@ -122,8 +124,8 @@ class FrameReader:
         if self._header is None:
             if have < HEADER_BYTES:
                 return False
-            view = memoryview(self._buffer)[self._start : self._start + HEADER_BYTES]
-            self._header = decode_header(view, self._body_max, self.payload_max)
+            header = self._buffer[self._start : self._start + HEADER_BYTES]
+            self._header = decode_header(header, self._body_max, self.payload_max)
             self._start += HEADER_BYTES
             have -= HEADER_BYTES
         correlation, body_length, payload_length = self._header
@@ -135,7 +137,7 @@ class FrameReader:
         payload = self._buffer[middle : middle + payload_length]
         if payload_length and self._slack:
             payload.extend(bytes(self._slack))
-        frames.append(Frame(correlation, bytes(self._buffer[self._start : middle]), payload, payload_length))
+        frames.append(Frame(correlation, self._view[self._start : middle].tobytes(), payload, payload_length))
         self._start = middle + payload_length
         self._header = None
         return True

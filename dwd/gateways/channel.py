@@ -30,7 +30,7 @@ class Channel:
         self._socket.setblocking(False)  # noqa: FBT003 - the name says it
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._on_room = on_room
-        self._queue: deque[memoryview] = deque()
+        self._queue: deque[Buffer] = deque()
         self._full = trio.Event()  # replaced when the queue is empty again
         self.waiting_bytes = 0
 
@@ -47,7 +47,7 @@ class Channel:
         """Queue what the next flush() is to send."""
         for buffer in buffers:
             if buffer:
-                self._queue.append(memoryview(buffer))
+                self._queue.append(buffer)
                 self.waiting_bytes += len(buffer)
 
     def flush(self) -> None:
@@ -78,10 +78,13 @@ class Channel:
             except BlockingIOError:
                 return False
             self.waiting_bytes -= sent
-            while queue and sent >= len(queue[0]):
+            if not self.waiting_bytes:
+                queue.clear()
+                break
+            while sent >= len(queue[0]):
                 sent -= len(queue.popleft())
             if sent:
-                queue[0] = queue[0][sent:]
+                queue[0] = memoryview(queue[0])[sent:]
         return True
 
     def close(self) -> None:

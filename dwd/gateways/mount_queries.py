@@ -11,7 +11,7 @@ from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
 from dwd.model.ids import ROOT, InodeNumber, SessionId
 from dwd.namespace import queries
 from dwd.namespace.commands import FileData
-from dwd.namespace.outcomes import Outcome, Refused
+from dwd.namespace.outcomes import Done, Outcome
 from dwd.wire import messages as wire
 
 _NUMBER: Final = attrgetter("number")
@@ -33,7 +33,7 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     about = QUERIES.get(type(request))
     if about is not None:
         return services.freshness.level(about(request))
-    return ReadLevel.STRONG if isinstance(request, wire.Renew) else None
+    return ReadLevel.STRONG if type(request) is wire.Renew else None
 
 
 def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:
@@ -68,7 +68,7 @@ def check_room(services: MountServices, session: SessionId, request: wire.Mutate
 
 def changed(outcome: Outcome) -> wire.Reply:
     """An outcome as a mount is told."""
-    return failed(NamespaceRefusal(outcome.number)) if isinstance(outcome, Refused) else wire.Changed(outcome)
+    return wire.Changed(outcome) if isinstance(outcome, Done) else failed(NamespaceRefusal(outcome.number))
 
 
 def changes(files: Collection[FileData]) -> bool:

@@ -32,7 +32,9 @@ from dwd.namespace.lease_commands import TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.realms import as_told
 from dwd.namespace.whiteouts import LeaveWhiteout
+from dwd.services.consensus.lead import ANYBODYS
 from dwd.services.files.mounts import Mount
+from dwd.services.metadata.routing import Asked
 from dwd.services.segments.segments import PAYLOAD_SLACK
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
@@ -45,7 +47,9 @@ _OUTBOX_BYTES_MAX: Final = 4 * MIB  # replies that are not sent yet
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
 _NOT_AT_HOME: Final = Refused(errno.EROFS)
 _Query: TypeAlias = tuple[Frame, wire.Request]
-_GROWING: Final = (MakeNode, Link, SetXattr, LeaveWhiteout)  # refused when metadata has no room; removing never is
+_GATHERED_LEAST: Final = 16  # requests of one read: beside so many a turn of the loop costs little
+_CHANGES: Final = (wire.Mutate, wire.Store)
+_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refused when metadata has no room
 
 
 async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
@@ -126,22 +130,29 @@ class MountConnection:
     async def _take_all(self, frames: list[Frame]) -> bool:
         """Handle what one read brought, in one turn unless it is too much; False ends the connection."""
         sound = True
-        self._in_turn = True
+        self._begin_turn()
         for frame in frames:
             if self._is_full:
                 await self._end_turn()
-                self._in_turn = True
+                self._begin_turn()
             sound = self._take(frame)
             if not sound:
                 break
+        if len(frames) >= _GATHERED_LEAST and not self._services.metadata.keeps_order:
+            await trio.lowlevel.cancel_shielded_checkpoint()  # what other mounts have sent goes in the same append
         await self._end_turn()
         return sound
+
+    def _begin_turn(self) -> None:
+        self._in_turn = True
+        self._services.metadata.syncs.gather()
 
     async def _end_turn(self) -> None:
         """Log, answer, and wait until more may be taken in hand."""
         metadata = self._services.metadata
         self._ask_for_stale()
         metadata.pump()
+        metadata.syncs.sync_gathered()
         self._submitted = False
         self._in_turn = False
         self._flush()
@@ -172,7 +183,7 @@ class MountConnection:
             request, context = wire.decode_traced(frame.body)
         except BadRequest:
             return False
-        if isinstance(request, wire.Hello):
+        if type(request) is wire.Hello:
             if self._greeted or not self._place.hold():
                 return False
             self._greeted = True
@@ -260,7 +271,7 @@ class MountConnection:
     def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, C901 - one line a request
         services, correlation = self._services, frame.correlation
         state = services.metadata.state
-        if self._submitted and not isinstance(request, wire.Mutate | wire.Store):
+        if self._submitted and not isinstance(request, _CHANGES):
             self._submitted = False
             services.metadata.pump()  # whoever asks sees what it has sent before, also if one read brought both
         if in_the_way(state, mount.session, request):
@@ -268,7 +279,6 @@ class MountConnection:
             return
         match request:
             case wire.Mutate():
-                self._changes = self._submitted = True
                 self._mutate(frame, request, mount)
             case wire.Read():
                 self._read(frame, request)
@@ -311,37 +321,32 @@ class MountConnection:
         return wire.Acknowledged()
 
     def _mutate(self, frame: Frame, request: wire.Mutate, mount: Mount) -> None:
-        if isinstance(request.operation, LeaveWhiteout) and not self._services.mounts.leaves_whiteouts:
+        services, operation, kind = self._services, request.operation, type(request.operation)
+        self._changes = self._submitted = True
+        if kind is LeaveWhiteout and not services.mounts.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "a cluster leaves no whiteouts")
-        if isinstance(request.operation, TakeLease) and not self._services.mounts.grants_leases:
+        if kind is TakeLease and not services.mounts.grants_leases:
             raise NamespaceRefusal(errno.EOPNOTSUPP, "no leases are granted now")
-        if self._services.forwarding.is_sent(request.operation):
+        if services.forwarding.is_sent(operation):
             self._start(frame, self._change_there(request, mount))
             return
-        if isinstance(request.operation, _GROWING):
-            check_room(self._services, mount.session, request)
-
-        def done(outcome: Outcome) -> None:
-            state = self._services.metadata.state
-            if request.stamp:
-                self._foreseen.ended()
-            if isinstance(request.operation, TakeLease) and isinstance(outcome, Done):
-                self._answer(frame.correlation, granted(state, LeaseId(outcome.value)))
-            elif self._services.levels.is_far(outcome):
-                self._start(frame, self._answer_far(outcome, wire.Changed(outcome)))
-            else:
-                self._answer(frame.correlation, changed(as_told(state, request.operation, outcome)))
-
-        self._services.mounts.recalling.submit(
-            request.operation,
-            done,
-            session=mount.session,
-            request=request.request,
-            answered=request.answered,
-            stamp=request.stamp,
-        )
+        if kind in _GROWING:
+            check_room(services, mount.session, request)
+        asked = Asked(operation, mount.session, request.request, request.answered, ANYBODYS, request.stamp)
+        services.mounts.recalling.submit(asked, partial(self._mutated, frame, request))
         if request.stamp:
             self._foreseen.submitted()
+
+    def _mutated(self, frame: Frame, request: wire.Mutate, outcome: Outcome) -> None:
+        state = self._services.metadata.state
+        if request.stamp:
+            self._foreseen.ended()
+        if type(request.operation) is TakeLease and isinstance(outcome, Done):
+            self._answer(frame.correlation, granted(state, LeaseId(outcome.value)))
+        elif self._services.levels.is_far(outcome):
+            self._start(frame, self._answer_far(outcome, wire.Changed(outcome)))
+        else:
+            self._answer(frame.correlation, changed(as_told(state, request.operation, outcome)))
 
     async def _change_there(self, request: wire.Mutate, mount: Mount) -> wire.Reply:
         return changed(await self._services.forwarding.change(mount.session, request))
@@ -432,9 +437,9 @@ class MountConnection:
             return
         if self._traces.is_on:
             self._traces.answered(correlation, message)
-        body, length = wire.encode_message(message), sum(map(len, payload))
+        body, length = wire.encode_message(message), sum(map(len, payload)) if payload else 0
         header = encode_header(correlation, len(body), length)
-        if length > _JOIN_BYTES_MAX:
+        if not 0 < length <= _JOIN_BYTES_MAX:
             self._channel.put(header + body, *payload)
         else:
             self._channel.put(b"".join((header, body, *payload)))

@@ -249,6 +249,12 @@ def outcome(number: SessionId, request: RequestNumber) -> bytes:
     return b"Q" + number + request.to_bytes(8, "big")
 
 
+def outcomes(number: SessionId, first: RequestNumber, end: RequestNumber) -> list[bytes]:
+    """The outcome() of each request first <= request < end."""
+    prefix = b"Q" + number
+    return [prefix + request.to_bytes(8, "big") for request in range(first, end)]
+
+
 def lease(number: LeaseId) -> bytes:
     """Table s: leases of sessions."""
     return _number(b"s", number)

@@ -109,7 +109,7 @@ def _outcomes(state: State, session: SessionId, first: RequestNumber, end: Reque
     """Keys that cover every outcome kept of the requests first <= number < end."""
     if end - first > _STEP_MAX:
         return _kept(state, session, first, end)
-    return [keys.outcome(session, RequestNumber(number)) for number in range(first, end)]
+    return keys.outcomes(session, first, end)
 
 
 def find_outcome(state: State, session: SessionId, request: RequestNumber) -> Outcome | None:

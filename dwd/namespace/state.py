@@ -61,6 +61,7 @@ class State:
         self.known_realms: dict[RealmId, RealmRecord] | None = None  # derived from table H: see region_rows.py
         self.known_leases: LeaseTable | None = None  # derived from table s: see leases.py
         self.undo: Undo | None = None  # what the command in hand changes, while it may be taken back: merging.py
+        self._keyed: tuple[object, bytes] = (None, b"")  # the key of an entry that was made last
         self.volume = self._read_volume()
 
     def _read_volume(self) -> VolumeRecord:
@@ -172,7 +173,11 @@ class State:
             self.delete(keys.name(there.number, parent, name))
 
     def _entry_key(self, parent: InodeNumber, name: bytes) -> bytes:
-        return keys.entry(parent, keys.name_hash(name, self.volume.seed), name)
+        """A name is looked for, and then it is put or removed."""
+        place = (parent, name, self.volume.seed)
+        if place != self._keyed[0]:
+            self._keyed = (place, keys.entry(parent, keys.name_hash(name, place[2]), name))
+        return self._keyed[1]
 
     # Extended attributes
 

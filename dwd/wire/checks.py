@@ -74,7 +74,13 @@ def check_request(request: Request) -> None:
     Raises:
         BadRequest: it is not.
     """
-    match request:
+    match request:  # the most frequent first
+        case Mutate():
+            _check_numbered(request)
+            _within("stamp", request.stamp, _TIME_LEAST, _TIME_MAX)
+            check_operation(request.operation)
+        case Store():
+            _check_numbered(request)
         case Hello():
             _check_hello(request)
         case Lookup(parent=number) | GetInode(number=number) | GetXattr(number=number) | ListXattrs(number=number):
@@ -86,11 +92,6 @@ def check_request(request: Request) -> None:
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, _NUMBER_MAX)
             _within("length", request.length, 0, READ_BYTES_MAX)
-        case Mutate():
-            _check_numbered(request)
-            check_operation(request.operation)
-        case Store():
-            _check_numbered(request)
         case Measured():
             _check_measured(request)
         case Spans():
@@ -106,7 +107,8 @@ def _within(what: str, value: int | None, least: int, most: int) -> None:
 
 def _short(*fields: bytes) -> None:
     for field in fields:
-        _within("bytes of a field:", len(field), 0, REQUEST_FIELD_BYTES_MAX)
+        if len(field) > REQUEST_FIELD_BYTES_MAX:
+            raise BadRequest(f"bytes of a field: {len(field)} is not between 0 and {REQUEST_FIELD_BYTES_MAX}")
 
 
 def _check_hello(hello: Hello) -> None:
@@ -156,8 +158,6 @@ def _check_seconds(seconds: float) -> None:
 def _check_numbered(request: Mutate | Store) -> None:
     _within("request", request.request, 1, _NUMBER_MAX)
     _within("answered", request.answered, 0, _NUMBER_MAX)
-    if isinstance(request, Mutate):
-        _within("stamp", request.stamp, _TIME_LEAST, _TIME_MAX)
 
 
 def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case a change

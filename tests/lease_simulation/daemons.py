@@ -38,6 +38,7 @@ from dwd.services.metadata.routing import Asked, Router
 from dwd.services.watch.tracing import Tracing
 from tests.lease_simulation.history import Entry, Forbidden, History
 from tests.lease_simulation.processes import End, Mailbox, Process
+from tests.unit.services.stand_ins import NoSyncs
 
 _ROOM: Final = SimpleNamespace(available=1 << 40)
 _SPACE: Final[Any] = SimpleNamespace(room=lambda: _ROOM, check_metadata=lambda: None)
@@ -119,6 +120,7 @@ class Daemon(Process):
         self.is_behind = False
         self.applied_term = Term(0)  # nothing here is decided by a leader as such
         self.state = State(disk.store)
+        self.syncs = NoSyncs()
         self.metadata = Metadata(cast("Any", self), self.state, log.clock)
         self.router = Router(self, self, self.metadata.log, self.metadata.recalled)
         self._log = log

@@ -25,7 +25,7 @@ class TokenLives:
     def applied(self, command: Command, _: Outcome) -> None:
         """Begin to measure a new token."""
         operation = command.operation
-        if isinstance(operation, PutToken):
+        if type(operation) is PutToken:
             self._ends.setdefault(operation.hash, trio.current_time() + (operation.expires - command.time) / NS_PER_S)
             self._ends = {hashed: end for hashed, end in self._ends.items() if self._state.find_token(hashed)}
 

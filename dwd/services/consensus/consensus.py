@@ -42,7 +42,7 @@ from dwd.raft.types import (
     Ready,
 )
 from dwd.services.consensus.consensus_statistics import ConsensusStatistics, statistics_of
-from dwd.services.consensus.durability import Durability
+from dwd.services.consensus.durability import Durability, GatheredSyncs
 from dwd.services.consensus.fresh_reads import FreshReads
 from dwd.services.consensus.membership_view import GroupView
 from dwd.services.consensus.replicas import NOBODY, RESTING_NS, Replicas
@@ -84,6 +84,7 @@ class Consensus(GroupView):
         self._clock = replicas.clock
         self._reach = replicas.reach
         self._durability = Durability(wal, replicas.reach, store, positions, self._needed_from)
+        self.syncs: GatheredSyncs = self._durability
         self.reads = FreshReads(node, store, self.standing, self._clock, self._go_on)
         rows = RowHashes(store, replicas.version)
         self.hashes = StateHashes(replicas.hash_entries, rows, self.standing, replicas.calls, node.id)
@@ -176,8 +177,10 @@ class Consensus(GroupView):
             self._log_batch()
             self._turn()
         self._driving = False
-        if self._nap.is_long and self._nap.shorten(self._idle_ticks):
-            self._sleep.deadline = self._nap.ends
+        if self._nap.is_long:
+            idle = self._idle_ticks
+            if self._nap.shorten(idle) or self._nap.lengthen(trio.current_time(), idle):
+                self._sleep.deadline = self._nap.ends
 
     def _log_batch(self) -> None:
         batch, self._batch = self._batch, []

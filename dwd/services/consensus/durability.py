@@ -7,6 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from time import perf_counter
+from typing import Protocol
 
 import outcome
 import trio
@@ -21,9 +22,10 @@ from dwd.services.timing.delays import DELAYS
 from dwd.services.timing.durations import Durations
 
 _FLUSH_S = 1.0  # the store is written behind at least this often
-_FLUSH_ROWS = 20_000  # or when so much is pending: each row costs some 300 bytes
+_FLUSH_ROWS = 40_000  # or when so much is pending: each row costs some 300 bytes, and a flush most pages that it meets
 _FLUSH_BYTES = 16 * MIB  # of keys and values
-_BEHIND = 4  # times as much, and clients wait
+_BEHIND_ROWS = 80_000  # clients wait
+_BEHIND_BYTES = 64 * MIB
 _QUICK_S = 0.0005  # to be told by a thread takes some 0.2 ms longer than to wait for it: so quick a disk is waited for
 _PATIENCE_S = 0.002  # with a disk that was quick until now
 _HANG_S = 3.0  # some election time-outs: so long one is worth waiting for, rather than that another node leads
@@ -31,11 +33,22 @@ _SLOWED = 8  # syncs, of which one that is slow is remembered
 _SYNC_S = 1.0  # what nobody fsynced survives a power cut after this long
 
 
+class GatheredSyncs(Protocol):
+    """For who takes several requests in one turn: those that want a sync share it."""
+
+    def gather(self) -> None:
+        """Begin none until sync_gathered(), which is to follow in this turn of the loop or the next."""
+
+    def sync_gathered(self) -> None:
+        """One for all who wait. A quick disk is waited for, so that they are told at once."""
+
+
 class _Patience:
     """A loop that waits for a thread, but not for ever: both agree on whether it was in time."""
 
     def __init__(self) -> None:
-        self._ended = threading.Event()
+        self._running = threading.Lock()  # as an event, at a tenth of its cost
+        self._running.acquire()
         self._agreeing = threading.Lock()
         self._result: Result[None] | None = None
         self._is_over = False
@@ -46,12 +59,12 @@ class _Patience:
             if self._is_over:
                 return False
             self._result = result
-        self._ended.set()
+        self._running.release()
         return True
 
     def wait(self) -> Result[None] | None:
         """In the loop: what came of it; None: it takes longer."""
-        self._ended.wait(_PATIENCE_S)
+        self._running.acquire(timeout=_PATIENCE_S)
         with self._agreeing:
             self._is_over = True
             return self._result
@@ -80,6 +93,7 @@ class Durability:
         self._forget = forget
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # by record, in order
         self._syncing = 0
+        self._gathers = False
         self._usual_sync_s = _QUICK_S  # of late
         self._awaited_since: float | None = None  # a sync that consensus waits for
         self._sync_ended = trio.Event()  # replaced at each sync
@@ -110,7 +124,18 @@ class Durability:
             done()
             return
         self._waiting.append((self._wal.appended_sequence, done))
-        self._sync_soon()
+        if not self._gathers:
+            self._sync_soon()
+
+    def gather(self) -> None:
+        """As GatheredSyncs."""
+        self._gathers = True
+
+    def sync_gathered(self) -> None:
+        """As GatheredSyncs."""
+        self._gathers = False
+        if self._waiting and not self._syncing and (result := self._sync_patiently(_nothing)) is not None:
+            self._synced(result, _nothing)
 
     def _sync_soon(self) -> None:
         """Begin a sync in a thread, unless one is under way: its end begins the next."""
@@ -153,19 +178,7 @@ class Durability:
             done()
 
         self._awaited_since = trio.current_time()
-        if not self.is_quick:
-            self.sync(is_done)
-            return False
-        self._syncing += 1
-        token = trio.lowlevel.current_trio_token()
-        patience = _Patience()
-
-        def deliver(result: Result[None]) -> None:
-            if not patience.meet(result):
-                token.run_sync_soon(self._synced, result, is_done)
-
-        trio.lowlevel.start_thread_soon(self._timed_sync, deliver)
-        result = patience.wait()
+        result = self._sync_patiently(is_done)
         if result is None:
             return False
         self._awaited_since = None
@@ -173,6 +186,22 @@ class Durability:
         self.syncs += 1
         result.unwrap()
         return True
+
+    def _sync_patiently(self, late: Callable[[], None]) -> Result[None] | None:
+        """What came of a sync, which still counts as under way; None: it takes longer, and is as sync(late)."""
+        if not self.is_quick:
+            self.sync(late)
+            return None
+        self._syncing += 1
+        token = trio.lowlevel.current_trio_token()
+        patience = _Patience()
+
+        def deliver(result: Result[None]) -> None:
+            if not patience.meet(result):
+                token.run_sync_soon(self._synced, result, late)
+
+        trio.lowlevel.start_thread_soon(self._timed_sync, deliver)
+        return patience.wait()
 
     def _sync_log(self) -> None:
         """In a worker thread. How long the log is counts when that is durable: a crash between may leave it shorter."""
@@ -217,7 +246,7 @@ class Durability:
     def is_behind(self) -> bool:
         """Whether more is waiting to be flushed than memory should hold."""
         store = self._store
-        return store.pending_rows > _BEHIND * _FLUSH_ROWS or store.pending_bytes > _BEHIND * _FLUSH_BYTES
+        return store.pending_rows > _BEHIND_ROWS or store.pending_bytes > _BEHIND_BYTES
 
     async def catch_up(self) -> None:
         """Wait while the state store is behind: its disk is slower than those who ask."""

@@ -18,10 +18,9 @@ import attrs
 import trio
 
 from dwd.model.errors import DwError, Overloaded
-from dwd.model.ids import LeaseId, RequestNumber, SessionId
+from dwd.model.ids import LeaseId, SessionId
 from dwd.model.limits import LEASE_IDS_MAX, LEASE_TERM_S
 from dwd.namespace import leases
-from dwd.namespace.commands import Operation
 from dwd.namespace.lease_commands import RecallLeases, RevokeLeases
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.records import LeaseRecord, LeaseStanding
@@ -82,33 +81,16 @@ class Recalling:
         self._recalled = trio.Event()
         self.recalls = 0  # that this node asked for, since the start
 
-    def submit(
-        self,
-        operation: Operation,
-        done: Callable[[Outcome], None],
-        *,
-        session: SessionId,
-        request: RequestNumber,
-        answered: RequestNumber,
-        stamp: int = 0,
-    ) -> None:
-        """As Metadata.submit, when no lease is in the way. Nothing is withdrawn: a copy may be in a log already."""
-        asked = Asked(operation, session, request, answered, stamp=stamp)
-        if not stamp and self._in_the_way(asked):  # the log would say the same
+    def submit(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """As Metadata.ask, when no lease is in the way. Nothing is withdrawn: a copy may be in a log already."""
+        if not asked.stamp and self._in_the_way(asked):  # the log would say the same
             self.when_clear(partial(self._in_the_way, asked), partial(self._submit, asked, done))
         else:
             self._submit(asked, done)
 
     def _submit(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
         """No closures that name each other: only the collector would free them, and all that a request holds."""
-        self._metadata.submit(
-            asked.operation,
-            partial(self._heard, asked, done),
-            session=asked.session,
-            request=asked.request,
-            answered=asked.answered,
-            stamp=asked.stamp,
-        )
+        self._metadata.ask(asked, partial(self._heard, asked, done))
 
     def _heard(self, asked: Asked, done: Callable[[Outcome], None], outcome: Outcome) -> None:
         if outcome == leases.LEASED:  # a lease came between: these are few

@@ -15,6 +15,7 @@ from dwd.namespace.policies import effective, strongest
 from dwd.services.files.recalling import Recalling
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.metadata.routing import Asked
 from dwd.services.segments.segments import Segments
 from dwd.wire.checks import check_store
 from dwd.wire.messages import Store
@@ -27,7 +28,7 @@ class FileWriter:
         self, metadata: Metadata, segments: Segments, space: SpaceKeeper, recalling: Recalling | None = None
     ) -> None:
         """Without `recalling` it is for mounts of other regions: where there are some, there are no leases."""
-        self._log = recalling or metadata
+        self._ask = metadata.ask if recalling is None else recalling.submit
         self._metadata = metadata
         self._segments = segments
         self._space = space
@@ -115,10 +116,4 @@ class FileWriter:
     def _submit(
         self, session: SessionId, request: Store, segment: Segment | None, done: Callable[[Outcome], None]
     ) -> None:
-        self._log.submit(
-            StoreData(segment, request.files),
-            done,
-            session=session,
-            request=request.request,
-            answered=request.answered,
-        )
+        self._ask(Asked(StoreData(segment, request.files), session, request.request, request.answered), done)

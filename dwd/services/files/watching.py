@@ -15,7 +15,7 @@ from dwd.namespace.commands import (
     UseToken,
 )
 from dwd.namespace.lease_commands import RecallLeases, ReturnLeases, RevokeLeases
-from dwd.namespace.outcomes import Outcome, Refused
+from dwd.namespace.outcomes import Done, Outcome
 from dwd.namespace.region_commands import EnterRegions, FoundRegions, PutRegion
 from dwd.services.bricks.brick_roster import BrickRoster
 from dwd.services.files.mounts import Mounts
@@ -35,7 +35,7 @@ class Watching:
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """Tell them."""
-        if isinstance(outcome, Refused):
+        if not isinstance(outcome, Done):
             return
         if outcome.orphans:
             self.mounts.orphaned(outcome.orphans, command.session)

@@ -52,6 +52,7 @@ class Metadata:
         self._session = _NOBODY  # what this daemon asks for itself belongs to it
         self._numbering = Numbering()
         self.state = state
+        self.syncs = consensus.syncs
         self.epoch = Epoch(0)
 
     def route(self, router: Router) -> None:
@@ -68,7 +69,7 @@ class Metadata:
         invariant(self._router is not None, "S6", "a daemon that is alone needs no session")
         opened = trio.Event()
         opening = Asked(OpenSession(session, DAEMON_LABEL, node, daemon=True), _NOBODY, _NONE, _NONE)
-        self._ask(opening, lambda _: opened.set(), bounded=False)
+        self._route(opening, lambda _: opened.set())
         self.pump()
         await opened.wait()
         self._session = session
@@ -87,34 +88,29 @@ class Metadata:
         self._next_segment += 1
         return segment_id(self.epoch, self._next_segment)
 
-    def submit(
-        self,
-        operation: Operation,
-        done: Callable[[Outcome], None],
-        *,
-        session: SessionId = _NOBODY,
-        request: RequestNumber = _NONE,
-        answered: RequestNumber = _NONE,
-        stamp: int = 0,
-    ) -> None:
-        """Propose an operation; `done` is called with its outcome, at the next pump() or later.
+    def submit(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
+        """Propose an operation of the daemon's own; `done` is called with its outcome, at the next pump() or later.
 
         Raises:
-            Overloaded: too many of mounts wait for a leader.
             Unreachable: this daemon was started, and has found no leader since.
         """
-        if self._router is None or not (session or self._session or not self._consensus.alone):
-            asked = Asked(operation, session, request, answered, stamp=stamp)
-            self._consensus.submit(self._command(asked, self._clock.now_ns()), done)
-        elif session:
-            self._ask(Asked(operation, session, request, answered, stamp=stamp), done, bounded=True)
+        if self._router is None or (not self._session and self._consensus.alone):
+            self._consensus.submit(self._command(Asked(operation, _NOBODY, _NONE, _NONE), self._clock.now_ns()), done)
         else:
             self._ask_for_daemon(operation, done)
 
-    def _ask(self, asked: Asked, done: Callable[[Outcome], None], *, bounded: bool) -> None:
+    def ask(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """The same for what a session asks. Raises Overloaded: too many of mounts wait for a leader."""
+        if self._router is None:
+            self._consensus.submit(self._command(asked, self._clock.now_ns()), done)
+        else:
+            self._router.submit(asked, done)
+
+    def _route(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """What the daemon asks for is never refused for want of room."""
         invariant(self._router is not None, "S6", asked)
         if self._router is not None:
-            self._router.submit(asked, done, bounded=bounded)
+            self._router.submit(asked, done, bounded=False)
 
     def _ask_for_daemon(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
         if not self._session:
@@ -126,7 +122,7 @@ class Metadata:
             done(outcome)
 
         asked = Asked(operation, self._session, number, self._numbering.answered, deciding_term())
-        self._ask(asked, finished, bounded=False)
+        self._route(asked, finished)
 
     def pump(self) -> None:
         """Log and apply what was submitted, or send it to who does."""
@@ -146,18 +142,19 @@ class Metadata:
         """Each later than the one before, as far as the clock is; between two looks, for one takes microseconds."""
         first = self._clock.now_ns()
         last = first if count == 1 else self._clock.now_ns()
-        return [min(first + place, last) for place in range(count)]
+        rising = range(first, min(first + count, last))
+        return [*rising, *[last] * (count - len(rising))]
 
     def _command(self, asked: Asked, now: int) -> Command:
         """An operation with what its leader chooses."""
         operation = asked.operation
-        if isinstance(operation, MakeNode) and not self._may_be_lent(operation.number):
+        if type(operation) is MakeNode and not (operation.number and self._may_be_lent(operation.number)):
             operation = replace(operation, number=self._new_numbers(1))  # no other number can have been lent
-        elif isinstance(operation, LeaveWhiteout):
+        elif type(operation) is LeaveWhiteout:
             operation = replace(operation, number=self._new_numbers(1))
-        elif isinstance(operation, TakeNumbers):
+        elif type(operation) is TakeNumbers:
             operation = replace(operation, number=self._new_numbers(operation.count))
-        elif isinstance(operation, TakeLease):
+        elif type(operation) is TakeLease:
             operation = replace(operation, first=self._new_numbers(operation.count))
         self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
         if self._time - now > _STANDSTILL_NS_MAX:  # some clock was wrong: rather one step back than one time for hours

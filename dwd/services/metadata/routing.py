@@ -129,6 +129,8 @@ class Router:
         self._wake = trio.Event()
         self._rests = False  # run() waits to be woken: nothing was under way for a while
         self._eased = trio.Event()  # replaced when somebody has to wait for it
+        self._is_awaited = False  # and that is not set yet
+        self._came: float | None = None  # when the first was submitted since the last pump(): it counts for all
 
     def __len__(self) -> int:
         return len(self._outstanding)
@@ -147,8 +149,8 @@ class Router:
     async def eased(self) -> None:
         """Return when more may be brought."""
         while self.is_full:
-            if self._eased.is_set():
-                self._eased = trio.Event()
+            if not self._is_awaited:
+                self._is_awaited, self._eased = True, trio.Event()
             await self._eased.wait()
 
     def submit(self, asked: Asked, done: Callable[[Outcome], None], *, bounded: bool = True) -> None:
@@ -157,7 +159,7 @@ class Router:
         Raises:
             Overloaded: too many wait already, and this one is `bounded`.
         """
-        key = asked.key
+        key = (asked.session, asked.request) if asked.session else asked.key
         known = self._outstanding.get(key)
         if known is not None:
             known.waiting.append(done)
@@ -166,7 +168,9 @@ class Router:
         if bounded and (len(self._outstanding) >= _OUTSTANDING_MAX or self._bytes + weight > _OUTSTANDING_BYTES_MAX):
             waits = f"{len(self._outstanding)} operations of {self._bytes} bytes wait for the leader"
             raise Overloaded(f"{waits}; see `dwd node ls` whether one leads, and try again later")
-        one = _Outstanding(asked, [done], weight, trio.current_time(), TRACE.get())
+        if self._came is None:
+            self._came = trio.current_time()
+        one = _Outstanding(asked, [done], weight, self._came, TRACE.get())
         self._outstanding[key] = one
         self._bytes += weight
         if asked.stamp:
@@ -179,6 +183,7 @@ class Router:
 
     def pump(self) -> None:
         """Send what is new."""
+        self._came = None
         if self._fresh:
             fresh, self._fresh = self._fresh, []
             self._send(fresh)
@@ -196,8 +201,10 @@ class Router:
             self._bytes -= one.weight
             if one.asked.stamp and self._convoys.end(one.asked.session, one):
                 self._wake.set()
-            self._tell_wait(one.since)
-            if not (self._eased.is_set() or self.is_full):
+            if one.since != self._told[0]:
+                self._tell_wait(one.since)
+            if self._is_awaited and not self.is_full:
+                self._is_awaited = False
                 self._eased.set()
             for done in one.waiting:
                 done(outcome)
@@ -224,7 +231,7 @@ class Router:
             self._rests = not self._outstanding
             with trio.move_on_after(math.inf if self._rests else _LOOK_S):
                 await self._wake.wait()
-            self._wake = trio.Event()
+            self._wake, self._came = trio.Event(), None
             if self.oldest_s >= _LOOK_S:
                 self._group.waited(_LOOK_S, still=True)  # this look's share of the wait
             self._end_what_is_void()
@@ -249,8 +256,8 @@ class Router:
     def _is_due(self, one: _Outstanding) -> bool:
         return one.sent is None or one.sent != self._lead or one.at < trio.current_time() - _AGAIN_S
 
-    def _may_go(self, asked: Asked) -> bool:
-        return asked.decided == ANYBODYS or (self._group.leads and self._group.term == asked.decided)
+    def _leads_in(self, term: Term) -> bool:
+        return self._group.leads and self._group.term == term
 
     @property
     def _lead(self) -> Lead:
@@ -258,7 +265,7 @@ class Router:
 
     def _send(self, batch: Sequence[_Outstanding]) -> None:
         lead = self._lead
-        batch = [one for one in batch if self._may_go(one.asked)]
+        batch = [one for one in batch if one.asked.decided == ANYBODYS or self._leads_in(one.asked.decided)]
         if not batch or not lead[0]:
             return
         if not self._group.leads and lead[0] == self._group.node_id:
@@ -270,7 +277,7 @@ class Router:
                 self._forward(frame, lead)
 
     def _log(self, batch: Sequence[_Outstanding], lead: Lead) -> None:
-        invariant(all(one.asked.decided in {ANYBODYS, lead[1]} for one in batch), "S7", lead)
+        invariant({one.asked.decided for one in batch} <= {ANYBODYS, lead[1]}, "S7", lead)
         self._mark(batch, lead)
         try:
             self._propose([one.asked for one in batch])
@@ -320,13 +327,12 @@ def _frames(batch: Sequence[_Outstanding]) -> Iterator[list[_Outstanding]]:
 
 
 def _bytes_of(operation: Operation) -> int:
-    match operation:
-        case StoreData(files=files):
-            inline = sum(len(raw) for file in files for _, raw in file.inline)
-            return _LEAST_BYTES + inline + _ROW_BYTES * sum(1 + len(file.ranges) for file in files)
-        case SetXattr(value=value):
-            return _LEAST_BYTES + len(value)
-        case Relocate(moves=moves):
-            return _LEAST_BYTES + _ROW_BYTES * len(moves)
-        case _:
-            return 8 * _LEAST_BYTES
+    if type(operation) is StoreData:
+        files = operation.files
+        inline = sum(len(raw) for file in files for _, raw in file.inline)
+        return _LEAST_BYTES + inline + _ROW_BYTES * sum(1 + len(file.ranges) for file in files)
+    if type(operation) is SetXattr:
+        return _LEAST_BYTES + len(operation.value)
+    if type(operation) is Relocate:
+        return _LEAST_BYTES + _ROW_BYTES * len(operation.moves)
+    return 8 * _LEAST_BYTES

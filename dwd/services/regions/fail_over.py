@@ -61,7 +61,7 @@ class FailOver:
 
     def applied(self, command: Command, _: Outcome) -> None:
         """This region may have given its word: that counts from now on."""
-        if isinstance(command.operation, Promise | CastVote):
+        if type(command.operation) is Promise or type(command.operation) is CastVote:
             for realm in self._realms.values():
                 self._words.see(realm, self._clock.now_ns())
 

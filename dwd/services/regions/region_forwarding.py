@@ -35,6 +35,7 @@ from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.ports import RegionCalls
 from dwd.services.files.storing import FileWriter
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.metadata.routing import Asked
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_sessions import SessionsOfOthers
 from dwd.services.segments.segments import new_buffer
@@ -45,6 +46,7 @@ from dwd.wire.region_messages import ChangedThere, ChangeThere, StoreThere
 _ANSWER_S_MAX: Final = 30.0
 _COMES_S_MAX: Final = 30.0
 _AGAIN_S: Final = 0.2  # before another home is looked for
+_FROM_ELSEWHERE: Final = frozenset({Replicate, Transfer})
 _OfHere = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
 
 
@@ -59,15 +61,16 @@ class Forwarding:
 
     def applied(self, command: Command, _: Outcome) -> None:
         """Something may have come from another region, or a mount is gone."""
-        if isinstance(command.operation, CloseSession):
-            self._turns.pop(command.operation.session, None)
-        if isinstance(command.operation, Replicate | Transfer):
+        operation = command.operation
+        if type(operation) is CloseSession:
+            self._turns.pop(operation.session, None)
+        elif type(operation) in _FROM_ELSEWHERE:
             came, self._came = self._came, trio.Event()
             came.set()
 
     def is_sent(self, operation: Shippable | _OfHere) -> bool:
         """Whether a change is to be sent to its home, and not to our own log."""
-        if isinstance(operation, _OfHere):
+        if not self._metadata.state.volume.region or isinstance(operation, _OfHere):
             return False  # numbers and leases are of this region, and a whiteout is refused in all of them
         realm = may_change(self._metadata.state, operation)
         return realm is not None and realm.forwards and realm.home != self._metadata.state.volume.region
@@ -137,16 +140,8 @@ class ChangesOfOthers:
         """One that a mount of another region asked for."""
         await self.sessions.open(region, request.session)
 
-        def submit(done: Callable[[Outcome], None]) -> None:
-            self.metadata.submit(
-                request.operation,
-                done,
-                session=request.session,
-                request=request.request,
-                answered=request.answered,
-            )
-
-        outcome = await self._told(submit)
+        asked = Asked(request.operation, request.session, request.request, request.answered)
+        outcome = await self._told(partial(self.metadata.ask, asked))
         return await self._answer(as_told(self.metadata.state, request.operation, outcome))
 
     async def store(self, region: RegionId, request: StoreThere) -> ChangedThere:

@@ -54,9 +54,9 @@ class Levels:
         if self.state.volume.region:
             self._follow(outcome)
         operation = command.operation
-        if isinstance(operation, Acked | PutRegion):
+        if type(operation) is Acked or type(operation) is PutRegion:
             self._look()
-        elif isinstance(operation, StoreData) and operation.segment is not None:
+        elif type(operation) is StoreData and operation.segment is not None:
             self._with_bytes = self.state.index
 
     def _follow(self, outcome: Outcome) -> None:

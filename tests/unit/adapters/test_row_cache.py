@@ -30,8 +30,7 @@ def test_discarding_gives_the_budget_back() -> None:
     """What is discarded is gone and paid back; discarding what is not there changes nothing."""
     cache = RowCache(100_000)
     cache.remember(b"a", b"1")
-    cache.discard(b"a")
-    cache.discard(b"b")
+    cache.discard({b"a", b"b"})
     assert b"a" not in cache
     assert cache.bytes_used == 0
 

@@ -39,6 +39,7 @@ from dwd.services.regions.strong_reads import StrongReads
 from dwd.services.watch.tracing import Tracing
 from dwd.wire import messages as wire
 from tests.unit.namespace.volume import Volume
+from tests.unit.services.stand_ins import NoSyncs
 
 SESSION = SessionId(bytes(16))
 HELLO = wire.Hello(wire.PROTOCOL_VERSION, SESSION, "/mnt", RequestNumber(1), ())
@@ -85,6 +86,8 @@ class Services:
     is_overloaded: bool = False
     is_given: bool = False
     is_behind: bool = False
+    keeps_order: bool = False
+    syncs: NoSyncs = attrs.Factory(NoSyncs)
     caught_up: trio.Event = attrs.Factory(trio.Event)
     changes: int = 0
     state: State = attrs.Factory(lambda: Volume().state)

@@ -47,6 +47,7 @@ from dwd.services.upkeep.refitting import Refitter
 from dwd.services.upkeep.rehousing import Rehousing
 from dwd.services.upkeep.repacker import Repacker
 from dwd.services.upkeep.scrub import Scrubber
+from tests.unit.services.stand_ins import NoSyncs
 
 VOLUME = VolumeId(b"v" * 16)
 FILE, DIRECTORY = 0o100644, 0o040755
@@ -59,6 +60,7 @@ _DOMAIN = default_domain(NodeId(1)).text
 class DirectLog:
     """What Metadata asks of Consensus: commands are applied at the pump, and durable at once."""
 
+    syncs = NoSyncs()
     is_durable = True
     is_behind = False
     alone = True

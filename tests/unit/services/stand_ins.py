@@ -10,6 +10,7 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.namespace.commands import Operation
 from dwd.namespace.outcomes import Done, Outcome, Refused
+from dwd.services.metadata.routing import Asked
 from tests.unit.namespace.volume import Volume
 
 
@@ -27,9 +28,13 @@ class DirectMetadata:
     def recalled(self, session: SessionId, request: RequestNumber) -> Outcome | None:
         """No request was made before."""
 
-    def submit(self, operation: Operation, done: Callable[[Outcome], None], **_: object) -> None:
+    def submit(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
         """Apply."""
         done(self._volume.outcome(operation))
+
+    def ask(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """Apply."""
+        self.submit(asked.operation, done)
 
     def pump(self) -> None:
         """Nothing waits."""
@@ -76,3 +81,13 @@ class MemorySegments:
     async def abandon(self, segments: Iterable[Segment]) -> None:
         """Nothing: what was written is named."""
         assert not list(segments)
+
+
+class NoSyncs:
+    """Of a log that has no disk (durability.GatheredSyncs)."""
+
+    def gather(self) -> None:
+        """Nothing to put off."""
+
+    def sync_gathered(self) -> None:
+        """Nor to do."""

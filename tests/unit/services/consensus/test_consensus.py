@@ -1,6 +1,8 @@
 """Consensus on a real log and a real store."""
 
+import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -9,7 +11,7 @@ import trio.testing
 
 from dwd.adapters.sqlite_store import SqliteStore
 from dwd.adapters.wal_file import FileWal, open_wal
-from dwd.model.errors import NoSpace
+from dwd.model.errors import NoSpace, WalFault
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.namespace.commands import Command, MakeVolume, OpenEpoch
 from dwd.namespace.outcomes import Done, Outcome
@@ -141,3 +143,57 @@ def test_what_a_full_disk_broke_off_is_never_gone_on_with(
     with pytest.raises(NoSpace):
         _submit(consensus, Command(2, OpenEpoch()))
     assert _submit(consensus, Command(3, OpenEpoch())) == []
+
+
+async def test_who_asks_in_one_turn_shares_a_sync_that_is_waited_for(
+    consensus: Consensus, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A quick disk answers before the turn is over."""
+    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 60.0)
+    monkeypatch.setattr("dwd.services.consensus.durability._PATIENCE_S", 60.0)
+    before, told = consensus.statistics().syncs, list[int]()
+    consensus.syncs.gather()
+    for number in range(3):
+        _submit(consensus, Command(2, OpenEpoch()))
+        consensus.when_durable(partial(told.append, number))
+    assert not told
+    consensus.syncs.sync_gathered()
+    assert (told, consensus.statistics().syncs - before) == ([0, 1, 2], 1)
+
+
+async def test_a_quick_disk_that_hangs_does_not_hold_the_loop(
+    consensus: Consensus, wal: FileWal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nobody is told before it has answered."""
+    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 60.0)
+    works, sync, durable = threading.Event(), wal.sync, trio.Event()
+    monkeypatch.setattr(wal, "sync", lambda: works.wait(30) and sync())
+    consensus.syncs.gather()
+    consensus.when_durable(durable.set)
+    consensus.syncs.sync_gathered()
+    assert not durable.is_set()
+    works.set()
+    with trio.fail_after(30):
+        await durable.wait()
+    assert consensus.is_durable
+
+
+async def test_a_sync_that_was_waited_for_and_failed_ends_the_node(
+    consensus: Consensus, wal: FileWal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """And nobody is told that it is durable."""
+
+    def fail() -> None:
+        raise WalFault("the disk says no")
+
+    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 60.0)
+    monkeypatch.setattr("dwd.services.consensus.durability._PATIENCE_S", 60.0)
+    durable = trio.Event()
+    with monkeypatch.context() as failing:
+        failing.setattr(wal, "sync", fail)
+        consensus.syncs.gather()
+        consensus.when_durable(durable.set)
+        consensus.syncs.sync_gathered()
+    with trio.fail_after(30), pytest.RaisesGroup(WalFault, flatten_subgroups=True):
+        await consensus.run()
+    assert not durable.is_set()

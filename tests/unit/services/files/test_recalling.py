@@ -19,6 +19,7 @@ from dwd.namespace.region_commands import FoundRegions
 from dwd.services.files import recalling
 from dwd.services.files.recalling import Recalling
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.metadata.routing import Asked
 from dwd.wire.messages import LeasesRecalled, Push
 from tests.unit.namespace.test_leases import A, B, Shared
 
@@ -43,6 +44,10 @@ class Node:
         done(self.volume.outcome(operation, session, **asked))
         self.recalling.look()
 
+    def ask(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """Apply."""
+        self.submit(asked.operation, done, asked.session, request=asked.request, answered=asked.answered)
+
     def pump(self) -> None:
         """Nothing waits."""
 
@@ -66,8 +71,8 @@ class Node:
 
     def remove(self) -> None:
         """B asks."""
-        numbers = {"request": RequestNumber(1000), "answered": RequestNumber(0)}
-        self.recalling.submit(Unlink(self.volume.folder, b"f"), self.outcomes.append, session=B, **numbers)
+        asked = Asked(Unlink(self.volume.folder, b"f"), B, RequestNumber(1000), RequestNumber(0))
+        self.recalling.submit(asked, self.outcomes.append)
 
     def says(self, *returned: LeaseId) -> None:
         """A returns leases; or none yet."""
@@ -167,8 +172,7 @@ async def test_those_who_wait_are_bounded(
     node.remove()
     with pytest.raises(Overloaded):
         node.remove()
-    numbers = {"request": RequestNumber(999), "answered": RequestNumber(0)}
-    node.recalling.submit(ReturnLeases((lease,)), lambda _: None, session=A, **numbers)
+    node.recalling.submit(Asked(ReturnLeases((lease,)), A, RequestNumber(999), RequestNumber(0)), lambda _: None)
     assert await node.removed_after() < 0.05
 
 
@@ -179,7 +183,6 @@ def test_a_change_that_has_its_outcome_is_freed_without_the_collector() -> None:
         """As a connection's: it holds the request."""
 
     node, kept = Node(), weakref.ref(done)
-    numbers = {"request": RequestNumber(1000), "answered": RequestNumber(0)}
-    node.recalling.submit(Unlink(node.volume.folder, b"f"), done, session=B, **numbers)
+    node.recalling.submit(Asked(Unlink(node.volume.folder, b"f"), B, RequestNumber(1000), RequestNumber(0)), done)
     del done
     assert kept() is None
