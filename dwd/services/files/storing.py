@@ -18,6 +18,7 @@ from dwd.services.files.recalling import Recalling
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.early_words import Key
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.metadata.routing import Asked
 from dwd.services.segments.segments import Segments
 from dwd.wire.checks import check_store
 from dwd.wire.messages import Store
@@ -43,7 +44,7 @@ class FileWriter:
         eventually: Eventually | None = None,
     ) -> None:
         """Without `recalling` it is for mounts of other regions: where there are some, there are no leases."""
-        self._log = recalling or metadata
+        self._ask = metadata.ask if recalling is None else recalling.submit
         self._metadata = metadata
         self._segments = segments
         self._space = space
@@ -132,18 +133,12 @@ class FileWriter:
     def _submit(
         self, session: SessionId, request: Store, segment: Segment | None, done: Callable[[Outcome], None]
     ) -> None:
-        eventually, key = self._eventually, (session, request.request)
-        if eventually is not None and not eventually.suffices(request.files):
-            eventually = None
-        self._log.submit(
-            StoreData(segment, request.files),
-            done if eventually is None else partial(self._ended, key, done),
-            session=session,
-            request=request.request,
-            answered=request.answered,
-        )
-        if eventually is not None:
-            self._metadata.early.wanted[key] = partial(eventually.tell, *key)
+        asked = Asked(StoreData(segment, request.files), session, request.request, request.answered)
+        if self._eventually is None or not self._eventually.suffices(request.files):
+            self._ask(asked, done)
+            return
+        self._ask(asked, partial(self._ended, asked.key, done))
+        self._metadata.early.wanted[asked.key] = partial(self._eventually.tell, *asked.key)
 
     def _ended(self, key: Key, done: Callable[[Outcome], None], outcome: Outcome) -> None:
         self._metadata.early.wanted.pop(key, None)
