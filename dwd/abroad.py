@@ -17,7 +17,7 @@ from dwd.namespace.store import Store
 from dwd.peering import Peering
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.mounts import Mounts
-from dwd.services.files.reading import FileReader
+from dwd.services.files.reading import FileReader, SalvagingReader
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.files.storing import FileWriter
 from dwd.services.metadata.metadata import Metadata
@@ -135,7 +135,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     """Nothing runs yet."""
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.ask_to_enter)
     reader = FileReader(metadata.state, segments)
-    strays = StrayKeeping(snapshots, reader, metadata.state, kept)
+    strays = StrayKeeping(snapshots, SalvagingReader(metadata.state, segments), metadata.state, kept)
     pacing = Pacing(metadata.state, SystemClock())
     replicating = Replicating(metadata, segments, space, peering.regions, strays.keep, pacing.rate, target.seconds)
     realms = RealmSettings(regions, peering.regions)

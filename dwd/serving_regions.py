@@ -141,7 +141,7 @@ def _led_realms(services: RegionVerbs) -> Iterator[Led]:
         return await realms.promote(request.region, request.path, force=request.force, dry_run=request.dry_run)
 
     async def show(_: verbs_geo.GeoListRequest) -> RealmListReport:
-        return RealmListReport(realms=tuple(realms.rows()))
+        return RealmListReport(realms=tuple(await realms.rows()))
 
     async def mode(request: verbs_geo.GeoModeRequest) -> RealmReport:
         return await realms.set(request.path, request.mode)

@@ -20,7 +20,7 @@ def is_kept(
 ) -> bool:
     """Whether a command is in enough regions; the home, which has it, is not among these.
 
-    `with_bytes`: the last command up to `index` that named bytes of a segment. `strong`: all regions count.
+    `with_bytes`: the last command up to `index` whose bytes it needs. `strong`: all regions count.
     """
     every = (*data, *witnesses)
     if strong:

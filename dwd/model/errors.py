@@ -247,6 +247,12 @@ class SegmentLost(Fault):
     code = "segment-lost"
 
 
+class BytesMissing(Fault):
+    """A file has bytes that have not come to this region."""
+
+    code = "bytes-missing"
+
+
 class Stalled(Fault):
     """Work in the background that somebody waits for does not get on. It is not given up."""
 

@@ -1,9 +1,13 @@
 """Segments and the extents that point into them (D1)."""
 
+from typing import Final
+
 import msgspec
 
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
+
+NOWHERE: Final = 1 << 32  # as the offset of a range in its segment: another region could not give these bytes
 
 
 class Placed(msgspec.Struct, frozen=True, array_like=True):
@@ -36,7 +40,8 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
 class Extent(msgspec.Struct, frozen=True, array_like=True):
     """A range of a file; its offset is in its key.
 
-    Its bytes are in a segment, or here (`data`) when they came inline (D2).
+    Its bytes are in a segment, or here (`data`) when they came inline (D2); or in neither, when another region
+    could not give them (ADR 31).
     """
 
     changed: LogIndex
@@ -47,8 +52,13 @@ class Extent(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def inline(self) -> bool:
-        """Whether the bytes are in the record itself."""
+        """Whether no segment has the bytes: they are in the record itself, or missing."""
         return self.segment == 0
+
+    @property
+    def missing(self) -> bool:
+        """Whether the file has bytes here that this region has not."""
+        return self.segment == 0 and not self.data
 
     def part(self, skip: int, length: int) -> "Extent":
         """The piece that begins `skip` bytes into this one."""

@@ -5,9 +5,10 @@ This is derived from the outbox, piece by piece; what is not known yet counts as
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
-from dwd.model.ids import LogIndex, SegmentId
+from dwd.model.ids import BrickId, LogIndex, SegmentId
 from dwd.model.segment import Segment
 from dwd.model.units import MIB
 from dwd.namespace import keys, outbox, records
@@ -23,6 +24,16 @@ def find_dead(state: State, number: SegmentId) -> Segment | None:
     """The record of a segment that no extent points into, and whose shards are still there."""
     raw = state.store.get(keys.garbage(number))
     return None if raw is None else records.SEGMENT.decode(raw)
+
+
+def awaited_on(state: State, brick: BrickId, beat: Callable[[int], None]) -> int:
+    """How many of them have a shard on a brick. Give this a snapshot."""
+    if not (state.volume.region and state.has_garbage):
+        return 0
+    awaited = AwaitedSegments(state)
+    while awaited.read_on():
+        beat(0)
+    return sum(brick in dead.bricks and awaited.is_awaited(dead) for dead in state.segments(b"G"))
 
 
 class AwaitedSegments:

@@ -7,7 +7,7 @@ import attrs
 
 from dwd.model.ids import InodeNumber, LogIndex, inode_bucket
 from dwd.model.region import RegionId, Seen, Stamp
-from dwd.model.segment import Extent
+from dwd.model.segment import NOWHERE, Extent
 from dwd.namespace import files, merge_rows, realms
 from dwd.namespace.commands import (
     FileData,
@@ -104,7 +104,7 @@ def source_of(operation: Shippable) -> Extent | None:
     """The bytes of a segment that other regions will ask for."""
     if not isinstance(operation, StoreData) or operation.segment is None:
         return None
-    length = sum(length for file in operation.files for _, length, _ in file.ranges)
+    length = sum(length for file in operation.files for _, length, at in file.ranges if at != NOWHERE)
     return Extent(operation.segment.changed, length, operation.segment.id)
 
 

@@ -351,6 +351,7 @@ class Shipped(msgspec.Struct, frozen=True, array_like=True):
     operation: Shippable
     seen: Seen = ()  # what that region had of the others: only in active-active realms
     meant: tuple[InodeNumber, ...] | None = None  # where its names led there; None: of a realm that has a home
+    passable: bool = False  # what follows may count without its bytes: see passing.py
 
 
 class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=35):

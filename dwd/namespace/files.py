@@ -13,8 +13,8 @@ from dwd.model.checks import invariant
 from dwd.model.ids import NO_BRICK, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.segment import Extent, Placed, Segment
-from dwd.namespace import keys
+from dwd.model.segment import NOWHERE, Extent, Placed, Segment
+from dwd.namespace import keys, records
 from dwd.namespace.commands import FileData, ForgetSegments, Reap, Relocate, StoreData
 from dwd.namespace.epochs import check_epoch
 from dwd.namespace.merge_rows import is_unsettled
@@ -32,20 +32,27 @@ class ExtentEdit:
         self._state = state
         self._freed: Counter[SegmentId] = Counter()
         self._inline: Counter[InodeNumber] = Counter()
+        self._missing: dict[InodeNumber, int] = {}
         self._stored = 0
 
     def put(self, number: InodeNumber, offset: int, extent: Extent) -> None:
         """Lay an extent where nothing is."""
         self._state.put_extent(number, offset, extent)
         if extent.inline:
-            self._inline[number] += extent.length
+            self._count_unstored(number, extent, extent.length)
         else:
             self._stored += extent.length
+
+    def _count_unstored(self, number: InodeNumber, extent: Extent, length: int) -> None:
+        if extent.missing:
+            self._missing[number] = self._missing.get(number, 0) + length
+        else:
+            self._inline[number] += length
 
     def drop(self, number: InodeNumber, extent: Extent, length: int) -> None:
         """`length` bytes of an extent are no longer pointed at."""
         if extent.inline:
-            self._inline[number] -= length
+            self._count_unstored(number, extent, -length)
         else:
             self._stored -= length
             self._freed[extent.segment] += length
@@ -121,8 +128,19 @@ class ExtentEdit:
         for inode, delta in self._inline.items():
             if delta:
                 state.put_inline_bytes(inode, state.inline_bytes(inode) + delta)
+        for inode, delta in self._missing.items():
+            _count_missing(state, inode, delta)
         state.volume.inline_bytes += self._inline.total()
         state.volume.stored_bytes += self._stored
+
+
+def _count_missing(state: State, number: InodeNumber, delta: int) -> None:
+    raw = state.store.get(keys.missing(number))
+    count = delta + (0 if raw is None else records.INLINE.decode(raw).bytes)
+    if count:
+        state.put(keys.missing(number), records.INLINE.encode(records.InlineRecord(state.index, count)))
+    else:
+        state.delete(keys.missing(number))
 
 
 def settle(state: State, freed: Counter[SegmentId]) -> None:
@@ -146,7 +164,7 @@ def store_data(state: State, op: StoreData) -> Done:
         if inode is None or not inode.is_regular:
             continue
         touched.append(lay(state, edit, inode, data, _pieces(state, data, op.segment)))
-        placed.extend(Placed(data.number, offset, length, at) for offset, length, at in data.ranges)
+        placed.extend(Placed(data.number, offset, length, at) for offset, length, at in data.ranges if at != NOWHERE)
     _keep_new_segment(state, op.segment, placed)
     edit.finish()
     return Done(tuple(touched))
@@ -168,8 +186,11 @@ Pieces: TypeAlias = list[tuple[int, Extent]]  # with their offsets in the file
 
 def _pieces(state: State, data: FileData, segment: Segment | None) -> Pieces:
     pieces = [(offset, Extent(state.index, len(raw), data=raw)) for offset, raw in data.inline]
-    if segment is not None:
-        pieces += [(offset, Extent(state.index, length, segment.id, at)) for offset, length, at in data.ranges]
+    for offset, length, at in data.ranges:
+        if at == NOWHERE:
+            pieces.append((offset, Extent(state.index, length)))
+        elif segment is not None:
+            pieces.append((offset, Extent(state.index, length, segment.id, at)))
     return pieces
 
 

@@ -98,6 +98,11 @@ def inline(number: InodeNumber) -> bytes:
     return _number(b"B", number)
 
 
+def missing(number: InodeNumber) -> bytes:
+    """Table b: files of which bytes are missing in this region."""
+    return _number(b"b", number)
+
+
 def segment(number: SegmentId) -> bytes:
     """Table S: segments that extents point into."""
     return _number(b"S", number)

@@ -81,7 +81,7 @@ def portions(state: State, number: InodeNumber, start: int, limit: int) -> tuple
     page = list(state.extents(number, start, FILE_BYTES_MAX, limit))
     held: Counter[SegmentId] = Counter()
     pieces: Counter[SegmentId] = Counter()
-    for _, extent in page:
+    for extent in (extent for _, extent in page if not extent.missing):
         held[extent.segment] += extent.length
         pieces[extent.segment] += 1
     found = [Portion(state.find_segment(segment), size, pieces[segment]) for segment, size in held.items()]
@@ -115,7 +115,7 @@ def exposures(state: State, judge: Callable[[Segment], int], inline: int) -> Ite
             if held:
                 yield Exposure(current, dict(held))
             current, held = number, Counter()
-        said = inline if extent.inline else _judged(state, extent.segment, judge, known)
+        said = inline if extent.data else _judged(state, extent.segment, judge, known)
         if said is not None:
             held[said] += extent.length
     if held:

@@ -83,7 +83,7 @@ def is_ahead(entry: Shipped, now: int) -> bool:
     return entry.time > now + AHEAD_NS_MAX
 
 
-def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatch) -> Done:
+def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatch, *, passable: bool = False) -> Done:
     """Apply what a user of this region wants, and have the others apply it. Raises NamespaceRefusal.
 
     It has seen all that is here, so it goes behind all of it.
@@ -105,7 +105,7 @@ def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatc
     finally:
         state.undo = None
     files.settle(state, freed)
-    outbox.append(state, operation, realm, one.seen, one.meant)
+    outbox.append(state, operation, realm, one.seen, one.meant, passable=passable)
     return done
 
 

@@ -33,6 +33,7 @@ class OutboxRecord(msgspec.Struct, frozen=True, array_like=True):
     operation: Shippable
     seen: Seen = ()  # what we had of the others: only in active-active realms
     meant: tuple[InodeNumber, ...] | None = None  # where its names led; None: of a realm that has a home
+    passable: bool = False  # what follows may count without its bytes: see passing.py
 
 
 OUTBOX = records.Format(OutboxRecord)
@@ -44,9 +45,11 @@ def append(
     realm: RealmId,
     seen: Seen = (),
     meant: tuple[InodeNumber, ...] | None = None,
+    *,
+    passable: bool = False,
 ) -> None:
     """Have the command in hand applied by the others, too."""
-    raw = OUTBOX.encode(OutboxRecord(state.index, state.time, realm, operation, seen, meant))
+    raw = OUTBOX.encode(OutboxRecord(state.index, state.time, realm, operation, seen, meant, passable))
     state.put(keys.outbox(state.index), raw)
     volume = state.volume
     volume.outbox_rows += 1
@@ -76,6 +79,12 @@ def shipped(state: State, after: LogIndex, rows_max: int, bytes_max: int) -> Ite
             return
         left -= len(raw)
         yield LogIndex(keys.number_of(key)), OUTBOX.decode(raw)
+
+
+def find(state: State, index: LogIndex) -> OutboxRecord | None:
+    """The row of a command; None: it has none, or none any more."""
+    raw = state.store.get(keys.outbox(index))
+    return None if raw is None else OUTBOX.decode(raw)
 
 
 def last(state: State, upto: LogIndex | None = None) -> LogIndex:

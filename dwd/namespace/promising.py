@@ -6,7 +6,6 @@ votes for nobody: it hears of the next one. When a vote may be given at all is a
 """
 
 import errno
-from itertools import islice
 
 from msgspec.structs import replace
 
@@ -74,8 +73,8 @@ def objection(state: State, asked: Ballot) -> str:
 def _has_more(state: State, realm: RealmRecord, asked: Ballot) -> bool:
     """Whether something that most regions may have confirmed is here, and not there.
 
-    A command with bytes counted only where these are, and nothing behind it counted before it did: what a witness has
-    from there on was never acknowledged, unless somebody with data has it, too.
+    A command with bytes counted only where these are, and unless it is passable nothing behind it counted before it
+    did: what a witness has from there on was never acknowledged, unless somebody with data has it, too.
     """
     home = region_rows.find_region(state, realm.home)
     if home is None or realm.home in {asked.region, state.volume.region} or home.applied <= asked.reached:
@@ -84,8 +83,7 @@ def _has_more(state: State, realm: RealmRecord, asked: Ballot) -> bool:
         return True
     if asked.reached < witnessing.begins(home):
         return True
-    first = next(islice(witnessing.kept(state, home, asked.reached, 1, 1), 1), None)
-    return first is not None and not witnessing.names_bytes(first)
+    return bool(witnessing.handed_on(state, home, asked.reached))
 
 
 def promise(state: State, op: Promise) -> Done:

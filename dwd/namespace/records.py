@@ -81,7 +81,7 @@ class XattrRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class InlineRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table B: how many inline bytes a file has."""
+    """Table B: how many inline bytes a file has. Table b: how many of its bytes are missing."""
 
     changed: LogIndex
     bytes: int

@@ -90,7 +90,7 @@ def plan_inline(state: State, default: Protection) -> RepackPlan:
         for number, its in zip(numbers, wanted, strict=True):
             inode = state.find_inode(number) if its == protection else None
             for offset, extent in state.extents(number, 0, inode.size if inode else 0):
-                if extent.inline:
+                if extent.data:
                     yield Move(number, offset, extent)
 
     return bounded(moves(), protection)

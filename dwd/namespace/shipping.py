@@ -11,7 +11,7 @@ from typing import Final, TypeAlias, cast
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
-from dwd.namespace import merging, outbox, realms, region_rows
+from dwd.namespace import merging, outbox, passing, realms, region_rows
 from dwd.namespace.commands import (
     Link,
     MakeNode,
@@ -69,11 +69,12 @@ def _store(state: State, op: StoreData, dispatch: Dispatch) -> Done:
     passed_over = len(op.files) - len(taken)
     if passed_over:
         op = replace(op, files=taken)
+    passable = passing.is_passable(state, op)
     merged = merging.merging_files(state, op) if merging.has_merging(state) else []
     if merged:
-        done = merging.change(state, op, region_rows.realm_of(state, merged[0]), dispatch)
+        done = merging.change(state, op, region_rows.realm_of(state, merged[0]), dispatch, passable=passable)
         return replace(done, value=passed_over) if passed_over else done
     done = dispatch(state, op)
     if done.inodes:
-        outbox.append(state, op, region_rows.realm_of(state, done.inodes[0].number))
+        outbox.append(state, op, region_rows.realm_of(state, done.inodes[0].number), passable=passable)
     return replace(done, value=passed_over) if passed_over else done

@@ -7,7 +7,7 @@ state that does not change meanwhile (a snapshot).
 from collections.abc import Iterator
 
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.namespace import keys, outbox, records
+from dwd.namespace import keys, outbox, records, region_rows
 from dwd.namespace.commands import MakeNode, SetAttributes, Shippable, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.records import RealmRecord
@@ -27,11 +27,13 @@ def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:
     """Files that are here, with bytes or a target that the new home may not have.
 
     At the old home the outbox tells them exactly. Elsewhere, or when rows of it were dropped, they are all that changed
-    since we had no more than the new home: some may be as they are there.
+    since we had no more than the new home: some may be as they are there. So it is beside a witness, from which the new
+    home may have writes without their bytes.
     """
     if realm.stray is None:
         return set()
-    if realm.strays_are_ours and outbox.reaches_back(state, realm.stray):
+    has_witness = any(one.witness for one in region_rows.regions(state))
+    if realm.strays_are_ours and not has_witness and outbox.reaches_back(state, realm.stray):
         numbers = {number for _, row in unshipped(state, realm) for number in _written(row.operation)}
         found = (state.find_inode(number) for number in numbers)
     else:

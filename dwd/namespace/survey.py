@@ -42,6 +42,7 @@ class Survey:
     subdirectories: Counter[InodeNumber] = attrs.field(factory=Counter)
     live: Counter[SegmentId] = attrs.field(factory=Counter)
     inline: Counter[InodeNumber] = attrs.field(factory=Counter)
+    missing: Counter[InodeNumber] = attrs.field(factory=Counter)  # bytes that another region could not give
     allocated: Counter[InodeNumber] = attrs.field(factory=Counter)
     bricks: set[BrickId] = attrs.field(factory=set)
     lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # of segments; -1: it has no record
@@ -55,7 +56,7 @@ def survey(state: State, progress: Callable[[int], None]) -> Survey:
     """Check every row of every table against the others; `progress` is told how many rows were seen."""
     result = Survey()
     seen = 0
-    for step in (_bricks, _entries, _extents, _held, _inodes, _segments, _policies, _conversions):
+    for step in (_bricks, _entries, _extents, _missing, _held, _inodes, _segments, _policies, _conversions):
         for _ in step(state, result):
             seen += 1
             if seen % _REPORT_EVERY == 0:
@@ -115,13 +116,24 @@ def _extents(state: State, result: Survey) -> Iterator[None]:
         if number == previous and offset < end:
             result.found("overlapping-extents", subject, f"begins before the extent in front of it ends ({end})")
         previous, end = number, offset + extent.length
-        if extent.inline:
+        if extent.missing:
+            result.missing[number] += extent.length
+        elif extent.inline:
             result.inline[number] += extent.length
             if len(extent.data) != extent.length:
                 result.found("wrong-inline-length", subject, f"{len(extent.data)} bytes for {extent.length}")
         else:
             _extent_fits(state, result, subject, extent.segment, extent.at + extent.length)
             result.live[extent.segment] += extent.length
+        yield
+
+
+def _missing(state: State, result: Survey) -> Iterator[None]:
+    rows = state.store.range(*keys.table(b"b"))
+    said = {InodeNumber(keys.number_of(key)): records.INLINE.decode(raw).bytes for key, raw in rows}
+    for number in sorted(said.keys() | result.missing.keys()):
+        if (have := said.get(number, 0)) != result.missing[number]:
+            result.found("wrong-missing-count", f"inode {number}", f"says {have}, counted {result.missing[number]}")
         yield
 
 

@@ -34,7 +34,7 @@ Piece: TypeAlias = tuple[InodeNumber, int, int]  # (file, offset, length)
 
 @attrs.frozen
 class Fetch:
-    """Get these bytes, as they stand there now, and keep them in a segment of ours, or inline."""
+    """Get these bytes, as they stood there when the sync began, and keep them in a segment of ours, or inline."""
 
     pieces: tuple[Piece, ...]
 

@@ -2,12 +2,12 @@
 
 Rules: what it has confirmed it can give to whoever takes the place of a home that is lost, in order and without a gap.
 What all regions with data have need not be kept. Bytes of segments are never here: a command that names some counts
-only where these are.
+only where these are, and so does all behind it, unless it is passable (passing.py).
 """
 
 import errno
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import Final
 
 import msgspec
@@ -18,11 +18,16 @@ from dwd.model.ids import LogIndex
 from dwd.model.limits import OUTBOX_DROPPED_MAX, REPLICATED_MAX
 from dwd.model.region import RegionId
 from dwd.namespace import keys, realms, records, region_rows
-from dwd.namespace.commands import Replicate, Shipped, StoreData
+from dwd.namespace.commands import Replicate, Shipped
 from dwd.namespace.outcomes import Done
+from dwd.namespace.passing import names_bytes
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.namespace.state import State
+
+_HANDED_MAX: Final = 512  # commands at once: who takes them logs them as one
+_HANDED_BYTES_MAX: Final = 1 << 20
 
 
 class WitnessedRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -78,9 +83,15 @@ def begins(origin: RegionRecord) -> LogIndex:
     return origin.marks[0][0] if origin.marks else LogIndex(0)
 
 
-def names_bytes(entry: Shipped) -> bool:
-    """Whether a command counts only where bytes of a segment are."""
-    return isinstance(entry.operation, StoreData) and entry.operation.segment is not None
+def handed_on(state: State, origin: RegionRecord, after: LogIndex) -> tuple[Shipped, ...]:
+    """The next commands that may have counted by this witness, with the passable ones that stand before them."""
+    page = list(kept(state, origin, after, _HANDED_MAX, _HANDED_BYTES_MAX))
+    passes = all_nodes_are(state, WITH_MISSING_BYTES)  # a vote is judged by each node, and all must do alike
+    run = list(takewhile(lambda one: (passes and one.passable) or not names_bytes(one.operation), page))
+    goes_on = run and len(run) == len(page) and any(kept(state, origin, run[-1].index, 1, 1))
+    while run and not goes_on and run[-1].passable:
+        run.pop()
+    return tuple(run)
 
 
 def kept(state: State, origin: RegionRecord, after: LogIndex, rows_max: int, bytes_max: int) -> Iterator[Shipped]:

@@ -98,6 +98,10 @@ REGION_UNSHIPPED: Final = _code(
     "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files that a new home never had, or that differed",
     "Look through `unshipped` of its data folder, copy back what is wanted, and delete what is in it.",
 )  # fmt: skip
+BYTES_MISSING: Final = _code(
+    "BYTES_MISSING", Severity.ERROR, "bytes of files have not come from another region, and cannot be read",
+    "Nothing while this region catches up. If their region is lost: `dwd fsck` names the files; write them anew.",
+)  # fmt: skip
 METADATA_MIRRORS: Final = _code(
     "METADATA_MIRRORS", Severity.WARNING, "copies of log and state store are missing",
     "Free room on the bricks that are named, or add one on another device.",
@@ -189,6 +193,7 @@ CODES: Final = MappingProxyType(
         for code in (
             *(NO_LEADER, NODE_REMOVED, NODE_RECOVERING, NODE_UNREACHABLE, REPLICAS_DIFFER, SNAPSHOT_FAILED, CLOCK_SKEW),
             *(ROTATION_WAITS, REGION_AWAY, REGION_REMOVED, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
+            BYTES_MISSING,
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(FEW_DOMAINS, SETTING_UNMET),

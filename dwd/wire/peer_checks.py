@@ -53,7 +53,7 @@ def check_region_request(request: RegionRequest) -> None:
             if isinstance(request, ChangeThere):
                 check_operation(request.operation)
         case FetchFiles():
-            _check_numbers((request.length, request.rate))
+            _check_numbers((request.length, request.rate, request.moment))
             for file in request.files:
                 check_file(file)
         case _:
@@ -74,7 +74,7 @@ def check_region_reply(reply: PeerReply) -> None:
         case ChangedThere(outcome=Done() as done):
             _check_numbers((reply.upto, replace(done, inodes=tuple(map(_timeless, done.inodes)))))
         case SegmentBytes():
-            pass  # a checksum may be any number
+            _check_numbers(reply.lacking)  # a checksum may be any number
         case _:
             _check_numbers(reply)
 

@@ -59,6 +59,7 @@ class FetchSegment(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
     index: LogIndex  # of that command
     rate: int = 0
+    exact: bool = False  # who asks can do without some; an older region gets what stands in their place
 
 
 class AskRegions(msgspec.Struct, frozen=True, array_like=True, tag=18):
@@ -72,6 +73,7 @@ class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
     index: LogIndex
     homes: tuple[tuple[RealmId, int, RegionId], ...] = ()  # realms that others have taken over: epoch, and home
+    passes: bool = False  # it knows that what follows a passable command may count (dwd.namespace.passing)
 
 
 class BeginSync(msgspec.Struct, frozen=True, array_like=True, tag=20):
@@ -87,11 +89,12 @@ class AskSync(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class FetchFiles(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Ranges of files, as they are now, each at its place -> SegmentBytes, the bytes as payload."""
+    """Ranges of files, each at its place -> SegmentBytes, the bytes as payload."""
 
     files: tuple[FileData, ...]
     length: int
     rate: int = 0
+    moment: LogIndex | None = None  # of the other's log (dwd.namespace.missing); None: an older region gets them as now
 
 
 class CloseRealm(msgspec.Struct, frozen=True, array_like=True, tag=23):
@@ -210,6 +213,7 @@ class SegmentBytes(msgspec.Struct, frozen=True, array_like=True, tag=46):
     """The payload is the bytes; `checksum` is their XXH3-64."""
 
     checksum: int
+    lacking: tuple[tuple[int, int], ...] | None = None  # (offset, length) in it that cannot be given; None: not said
 
 
 class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):

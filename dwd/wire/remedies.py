@@ -50,6 +50,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "region-refused": "Do what the message names; `dwd region ls` and `dwd geo ls` say how it stands.",
         "replica-diverged": "Keep its data folder for a report, test its memory, remove the node and join it anew.",
         "reply-too-large": "Ask for less.",
+        "bytes-missing": "Let this region catch up with the home; if that is lost, `dwd fsck` names the files.",
         "segment-lost": "Put the missing bricks back: too few shards are readable.",
         "shard-missing": "Run `dwd fsck`; what the brick lacks is computed from the other shards.",
         "shut-out": "`dwd region ls` in the other region says whether this one is still in the group.",

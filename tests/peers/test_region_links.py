@@ -10,9 +10,10 @@ import pytest
 import trio
 import zstandard
 
+from dwd.adapters import peer_dialling
 from dwd.adapters.region_links import RegionLinks
 from dwd.gateways import region_serving
-from dwd.model.errors import BadRequest
+from dwd.model.errors import BadRequest, DwError
 from dwd.model.ids import LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.region import RegionId, RegionStanding
 from dwd.model.trace import TRACE, Active
@@ -90,6 +91,17 @@ async def test_an_older_region_is_understood(tmp_path: Path, monkeypatch: pytest
     async with linked(tmp_path) as link:
         for send in (link.fetch, link.store):
             assert await send(TEXT) > len(TEXT)
+
+
+async def test_a_region_that_is_too_new_is_told_both_versions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Neither guesses."""
+    monkeypatch.setattr(peer_dialling, "PEER_PROTOCOL_LEAST", 98)
+    monkeypatch.setattr(peer_dialling, "PEER_PROTOCOL_MOST", 99)
+    with pytest.RaisesGroup(
+        pytest.RaisesExc(DwError, match="versions 98 to 99, this one 1 to"), flatten_subgroups=True
+    ):
+        async with linked(tmp_path):
+            pass
 
 
 async def test_a_bomb_is_an_error_of_whoever_sent_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

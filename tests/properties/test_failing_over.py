@@ -20,6 +20,7 @@ from dwd.model.units import NS_PER_S
 from dwd.namespace import outbox, realms, region_rows, witnessing
 from dwd.namespace.commands import Replicate
 from dwd.namespace.outcomes import Done
+from dwd.namespace.passing import holds_up, names_bytes, passed
 from dwd.namespace.promising import ballot, is_given_up, is_known, latest
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
@@ -40,10 +41,9 @@ class Region:
     words: Words = attrs.field(factory=Words)
     lease: Lease = attrs.field(factory=Lease)
     votes: dict[int, set[RegionId]] = attrs.field(factory=dict)  # for us, by epoch
-    with_bytes: LogIndex = NOTHING  # the last command that had some
-    pending: list[tuple[LogIndex, LogIndex, LogIndex, bytes]] = attrs.field(
-        factory=list
-    )  # home since, index, last with bytes, name
+    with_bytes: LogIndex = NOTHING  # the last command that holds up others
+    # Each: home since when, and of a write in which epoch; index; the last whose bytes it needs; name.
+    pending: list[tuple[tuple[LogIndex, int], LogIndex, LogIndex, bytes]] = attrs.field(factory=list)
 
     @property
     def id(self) -> RegionId:
@@ -78,6 +78,7 @@ class World:
         self.slow: set[RegionId] = set()  # they fetch nothing for a while
         self.acknowledged: dict[bytes, bool] = {}  # by name: whether there were bytes
         self.takeovers = 0
+        self.passed = 0  # writes that were inherited without their bytes
         self.names = 0
         realm = shown(region_rows.realms(first.state)[ROOT_REALM])
         first.do(replace(realm, level=GeoLevel.QUORUM, voters=tuple(self.regions)))
@@ -146,6 +147,11 @@ class World:
         asked = ballot(one.site.state, one.realm, latest(one.realm)[0] + 1)
         if asked is None or not self.vote(one, asked):
             return
+        if not one.is_home:
+            self.inherit(one, self.regions[one.realm.home], passing=True)
+        asked = ballot(one.site.state, one.realm, asked.epoch)
+        if asked is None:
+            return
         one.votes[asked.epoch] = {one.id}
         for number in self.others(one):
             other = self.regions[number]
@@ -171,8 +177,8 @@ class World:
                 assert inode is not None, f"{name!r} was acknowledged, and region {one.id} took over without it"
                 assert not has_bytes or one.site.read(inode.number) == name
 
-    def inherit(self, one: Region, home: Region) -> None:
-        """What witnesses have of the home's commands, up to the first that needs bytes."""
+    def inherit(self, one: Region, home: Region, *, passing: bool = False) -> None:
+        """What witnesses have of the home's commands, up to the first that needs bytes, or that is not passable."""
         for number in self.others(one):
             witness, record = self.regions[number], region_rows.find_region(one.site.state, home.id)
             kept = region_rows.find_region(witness.site.state, home.id)
@@ -186,10 +192,11 @@ class World:
             ):
                 continue
             entries = []
-            for entry in witnessing.kept(witness.site.state, kept, record.applied, 99, 1 << 20):
-                if witnessing.names_bytes(entry):
+            for entry in witnessing.handed_on(witness.site.state, kept, record.applied):
+                if names_bytes(entry.operation) and not passing:
                     break
-                entries.append(entry)
+                self.passed += entry.passable
+                entries.append(passed(entry))
             if entries:
                 one.site.do(Replicate(home.id, record.applied, tuple(entries), entries[-1].index))
 
@@ -210,10 +217,17 @@ class World:
         self.names += 1
         name = b"%d" % self.names
         inode = one.site.make(name)
+        own = NOTHING
         if self.draw.random() < 0.4:
+            if self.acknowledged and self.draw.random() < 0.3:  # with the same bytes: either write may be what counts
+                name = self.draw.choice(list(self.acknowledged))
+                inode = one.site.find(name) or inode
             one.site.write(inode.number, 0, name)
-            one.with_bytes = one.site.state.index
-        one.pending.append((one.realm.reached, one.site.state.index, one.with_bytes, name))
+            own, row = one.site.state.index, outbox.find(one.site.state, one.site.state.index)
+            if row is not None and holds_up(row):
+                one.with_bytes = own
+        since = (one.realm.reached, one.realm.epoch if own else 0)
+        one.pending.append((since, one.site.state.index, max(own, one.with_bytes), name))
 
     def acknowledge(self, one: Region) -> None:
         """As Levels has it: enough voters have it, and the lease holds; where nobody votes, at once."""
@@ -225,11 +239,11 @@ class World:
         data, witnesses = ([r.acked for r in others if r.witness == kind] for kind in (False, True))
         for entry in list(one.pending):
             since, index, with_bytes, name = entry
-            if since != one.realm.reached:
+            if since not in {(one.realm.reached, 0), (one.realm.reached, one.realm.epoch)}:
                 one.pending.remove(entry)  # it was lost, and is the home again
             elif not is_leased or is_kept(index, with_bytes, data, witnesses, strong=False):
                 one.pending.remove(entry)
-                self.acknowledged[name] = with_bytes == index
+                self.acknowledged[name] = with_bytes == index or self.acknowledged.get(name, False)
 
     def pull(self, one: Region, other: Region) -> None:
         """Have some of what another has, by a whole sync if it must be."""
@@ -317,7 +331,7 @@ class World:
 
 def test_one_acknowledges_and_nothing_goes() -> None:
     """In every history; and some of them have what this is about."""
-    takeovers = acknowledged = 0
+    takeovers = acknowledged = passed_by = 0
     for seed in range(HISTORIES):
         world = World(random.Random(seed))
         for _ in range(STEPS):
@@ -325,10 +339,12 @@ def test_one_acknowledges_and_nothing_goes() -> None:
                 world.step()
             except AssertionError as error:
                 raise AssertionError(f"history {seed}: {error}") from error
+        passed_by += world.passed
         takeovers += world.takeovers
         acknowledged += len(world.acknowledged)
     assert takeovers > HISTORIES / 2
     assert acknowledged > HISTORIES
+    assert passed_by > HISTORIES / 20
 
 
 @pytest.mark.parametrize(("after", "expected"), [(HELD_NS - 1, True), (HELD_NS, False)])

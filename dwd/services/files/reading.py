@@ -1,13 +1,14 @@
-"""Read files: extents from the namespace, bytes from segments, zeros for holes."""
+"""Read files: extents from the namespace, bytes from segments, zeros for holes and for nothing else."""
 
 from collections.abc import Callable
 
 import trio
 
 from dwd.codec.memory import Buffer, joined
-from dwd.model.errors import SegmentLost
+from dwd.model.errors import BytesMissing, SegmentLost
 from dwd.model.ids import InodeNumber
 from dwd.model.segment import Extent, Segment
+from dwd.namespace.missing import is_being_copied
 from dwd.namespace.queries import extents_within
 from dwd.namespace.state import State
 from dwd.services.segments.segments import Segments
@@ -25,7 +26,7 @@ class FileReader:
         self._pause_s = pause_s
 
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
-        """The bytes if all of them are in memory, else None. Raises NamespaceRefusal: no such inode."""
+        """The bytes if all of them are in memory, else None. Raises NamespaceRefusal, BytesMissing."""
         length = self._length(number, offset, length)
         pieces: list[Buffer] = []
         position = offset
@@ -52,6 +53,7 @@ class FileReader:
 
         Raises:
             NamespaceRefusal: no such inode.
+            BytesMissing: some of them have not come to this region.
             SegmentLost: some of them cannot be read or computed.
         """
         for attempt in range(1, _ATTEMPTS_MAX + 1):
@@ -79,7 +81,14 @@ class FileReader:
 
     def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
         """A list, for the state may change while its segments are read."""
-        return list(extents_within(self._state, number, offset, offset + length)) if length else []
+        found = list(extents_within(self._state, number, offset, offset + length)) if length else []
+        is_short = sum(extent.length for _, extent in found) < length
+        if any(extent.missing for _, extent in found) or (is_short and self._is_being_copied(number)):
+            raise BytesMissing(f"bytes of inode {number} from {offset} on have not come to this region")
+        return found
+
+    def _is_being_copied(self, number: InodeNumber) -> bool:
+        return is_being_copied(self._state, self._state.inode(number))
 
     def _length(self, number: InodeNumber, offset: int, length: int) -> int:
         return max(0, min(length, self._state.inode(number).size - offset))
@@ -89,3 +98,10 @@ class FileReader:
         if found is None:
             raise SegmentLost(f"segment {extent.segment:016x} was replaced while it was read")
         return found
+
+
+class SalvagingReader(FileReader):
+    """For copies that are set aside: zeros stand for what is missing, and who uses it says so."""
+
+    def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
+        return [one for one in extents_within(self._state, number, offset, offset + length) if not one[1].missing]

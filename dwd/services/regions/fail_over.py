@@ -10,7 +10,6 @@ import logging
 import random
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import takewhile
 from typing import Final
 
 import trio
@@ -19,9 +18,10 @@ from msgspec.structs import replace
 from dwd.geo.counting import majority
 from dwd.geo.leases import RENEW_S, Words, may_stand_by, why_not
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal
+from dwd.model.ids import LogIndex
 from dwd.model.region import RealmId, RegionId
-from dwd.namespace import region_rows, witnessing
-from dwd.namespace.commands import Command, Replicate
+from dwd.namespace import region_rows
+from dwd.namespace.commands import Command
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.promising import ballot, is_known, latest
 from dwd.namespace.realms import is_leased, shown
@@ -29,12 +29,14 @@ from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Ballot, CastVote, EndVoting, Promise
 from dwd.ports import RegionCalls, SteadyClock
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.inheriting import Heir
 from dwd.services.regions.region_levels import Levels
 from dwd.services.timing.beats import next_beat
-from dwd.wire.region_messages import AskFeed, AskVote, AskWord, Feed, Vote, Word
+from dwd.wire.region_messages import AskVote, AskWord, Vote, Word
 
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 3.0
+_ALL: Final = LogIndex(1 << 62)  # of a home's outbox, in a trial: what witnesses have can still be had
 _BACK_S_MAX: Final = 2.0  # of a question to whoever asks us
 
 
@@ -176,14 +178,20 @@ class FailOver:
         return self._words.is_free(realm, self._clock.now_ns())
 
     async def _stand(self, realm: RealmRecord) -> None:
-        if realm.home != self._me:
-            await self._inherit(realm)
-            realm = self._realms[realm.id]
+        heir, witnesses = Heir(self._metadata, self._calls, realm.home), self._others(realm)
+        has_rest = realm.home != self._me and await heir.inherit(witnesses, passing=False)
+        realm = self._realms[realm.id]
         epoch = max(latest(realm)[0], self._later.get(realm.id, 0)) + 1
         asked = ballot(self._metadata.state, realm, epoch)
-        if asked is None or self._why_not(asked) or not await self._has_most(realm, AskVote(asked, trial=True)):
+        if asked is None or self._why_not(asked):
             return
-        if await self._cast(asked) or not await self._has_most(realm, AskVote(asked, trial=False)):
+        hoped = replace(asked, reached=_ALL) if has_rest else asked
+        if not await self._has_most(realm, AskVote(hoped, trial=True)) or await self._cast(asked):
+            return
+        if has_rest:  # only now: the old home, which hears no more from here, would take it that we have the bytes
+            await heir.inherit(witnesses, passing=True)
+            asked = ballot(self._metadata.state, self._realms[realm.id], epoch)
+        if asked is None or not await self._has_most(realm, AskVote(asked, trial=False)):
             return
         taken = replace(shown(self._realms[realm.id]), home=self._me, epoch=epoch, closed=False)
         await self._metadata.perform(taken)
@@ -208,25 +216,3 @@ class FailOver:
             for region in self._others(realm):
                 nursery.start_soon(ask, region)
         return len(votes) >= majority(len(realm.voters))
-
-    async def _inherit(self, realm: RealmRecord) -> None:
-        """Have what witnesses keep of the home's changes, up to the first whose bytes are nowhere."""
-        for region in self._others(realm):
-            record = region_rows.find_region(self._metadata.state, region)
-            if record is not None and record.witness and record.is_present:
-                with suppress(DwError):
-                    while await self._inherit_from(region, realm.home):
-                        pass
-
-    async def _inherit_from(self, witness: RegionId, home: RegionId) -> bool:
-        """Some of it. Says whether there was any."""
-        record = region_rows.find_region(self._metadata.state, home)
-        if record is None or record.torn:
-            return False
-        reply, _ = await self._calls.ask(witness, AskFeed(record.applied, 0.0, origin=home), _ANSWER_S_MAX)
-        if not isinstance(reply, Feed):
-            raise BadRequest(f"region {witness} answers {type(reply).__name__}")
-        entries = tuple(takewhile(lambda entry: not witnessing.names_bytes(entry), reply.entries))
-        if entries:
-            await self._metadata.perform(Replicate(home, record.applied, entries, entries[-1].index))
-        return bool(entries)

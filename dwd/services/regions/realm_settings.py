@@ -8,7 +8,8 @@ nobody takes changes again after a while.
 
 import errno
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 import attrs
@@ -16,20 +17,22 @@ import trio
 from msgspec.structs import replace
 
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused
-from dwd.model.ids import LogIndex
+from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
 from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.model.shown import shown_name
-from dwd.namespace import outbox, region_rows
+from dwd.namespace import missing, outbox, region_rows
+from dwd.namespace.comparing import NAMED_MAX
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm
 from dwd.ports import RegionCalls
+from dwd.services.regions.inheriting import Heir
 from dwd.services.regions.regions import Regions, told
 from dwd.services.upkeep.questions import volume_path
-from dwd.wire.region_messages import AskRegions, CloseRealm, KnownRegions, RealmClosed
+from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmClosed
 from dwd.wire.reports_regions import GeoLevelName, GeoModeName, PromoteReport, RealmReport, RealmRow
 
 _log = logging.getLogger("dwd")
@@ -178,13 +181,31 @@ class RealmSettings:
             fails_over=bool(realm.voters),
         )
 
-    def rows(self) -> Iterator[RealmRow]:
-        """All realms."""
-        return self._rows([one for one in self._realms.values() if one.root])
+    async def rows(self) -> Iterator[RealmRow]:
+        """All realms. A witness has no directories: it asks their homes where they are."""
+        realms = [one for one in self._realms.values() if one.root]
+        told: dict[InodeNumber, bytes] = {}
+        if region_rows.is_witness(self.regions.metadata.state):
+            with trio.move_on_after(_ANSWER_S_MAX):
+                async with trio.open_nursery() as nursery:
+                    for home in {one.home for one in realms}:
+                        roots = [one.root for one in realms if one.home == home and one.root != ROOT]
+                        nursery.start_soon(self._ask_paths, home, roots, told)
+        return self._rows(realms, told.items())
 
-    def _rows(self, realms: Collection[RealmRecord]) -> Iterator[RealmRow]:
-        found = paths(self.regions.metadata.state, {one.root for one in realms}) if len(self._realms) > 1 else {}
-        return (self._row(one, shown_name(found.get(one.root, b"/"))) for one in realms)
+    async def _ask_paths(self, home: RegionId, roots: Sequence[InodeNumber], told: dict[InodeNumber, bytes]) -> None:
+        with suppress(DwError):  # then their numbers are shown
+            for first in range(0, len(roots), NAMED_MAX):
+                request = AskLeaves(tuple(roots[first : first + NAMED_MAX]), (), with_paths=True)
+                reply, _ = await self.calls.ask(home, request, _ANSWER_S_MAX)
+                told.update(reply.look.paths if isinstance(reply, Leaves) else ())
+
+    def _rows(
+        self, realms: Collection[RealmRecord], told: Iterable[tuple[InodeNumber, bytes]] = ()
+    ) -> Iterator[RealmRow]:
+        found = dict(told) | paths(self.regions.metadata.state, {one.root for one in realms})
+        named = (shown_name(found[one.root]) if one.root in found else f"inode {one.root}" for one in realms)
+        return map(self._row, realms, named)
 
     # ---- another home ----
 
@@ -215,6 +236,8 @@ class RealmSettings:
                 "lost for good, --force takes it over without them"
             )
         warnings = [] if dry_run else [await self._take_over(one) for one in wanted]
+        if missing.files_after(self.regions.metadata.state, InodeNumber(0), 1):
+            warnings.append("some bytes of files have not come here, and cannot be read: `dwd fsck` names the files")
         rows = tuple(self._rows([self._realms[one.id] for one in wanted]))
         return PromoteReport(realms=rows, dry_run=dry_run, warning="; ".join(dict.fromkeys(filter(None, warnings))))
 
@@ -230,6 +253,7 @@ class RealmSettings:
                 f"region {self._name(realm.home)}, its home, was not asked: {failure}. What it had not shipped is kept "
                 "there, in `unshipped` of its data folder, when it is back"
             )
+            await self._inherit(realm)
             _log.warning("this region takes over realm %d: %s", realm.id, warning)
         else:
             if not isinstance(closed, RealmClosed):
@@ -239,6 +263,13 @@ class RealmSettings:
         now = self._realms[realm.id]
         await self._put(replace(shown(now), home=self.regions.me, epoch=now.epoch + 1, closed=False, voters=()))
         return warning
+
+    async def _inherit(self, realm: RealmRecord) -> None:
+        """What was acknowledged by the word of a witness may be nowhere else."""
+        if any(one.home == realm.home and one.level >= GeoLevel.QUORUM for one in self._realms.values()):
+            metadata = self.regions.metadata
+            others = [one.id for one in region_rows.regions(metadata.state)]
+            await Heir(metadata, self.calls, realm.home).inherit(others, passing=True)
 
     def _check_followed(self, home: RegionId) -> None:
         """If it were asked it would take no more changes, and its last ones would never come: nobody could write."""

@@ -1,8 +1,8 @@
 """What other regions fetch here: the commands that were taken, and the bytes that those name.
 
 Rules: nothing is given that a power cut could take back. Any node answers, from a state that misses nothing. A
-segment that has died since its command is kept for this; only if it had to go all the same, the bytes that stand in its
-files now take their place: commands that follow say the same. While changes wait for other regions, those may have
+segment that has died since its command is kept for this; if it had to go all the same, its files give what is certainly
+the same, and the rest is said to be lacking (ADR 31). While changes wait for other regions, those may have
 several questions wait here, and small segments go with their commands (ADR 26). While much is left to give they may ask
 ahead, so that the link does not rest (ADR 28). Neither where the rate is limited.
 """
@@ -10,7 +10,6 @@ ahead, so that the link does not rest (ADR 28). Neither where the rate is limite
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
 from typing import Final
 
 import attrs
@@ -21,13 +20,13 @@ from msgspec.structs import replace
 from dwd.codec.memory import Buffer
 from dwd.geo.pulling import ASKS_BEHIND, ASKS_MAX, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo, Overloaded, SegmentLost, Unreachable
-from dwd.model.ids import LogIndex
+from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
 from dwd.model.segment import Segment
 from dwd.model.topology import Standing
 from dwd.model.units import MIB
-from dwd.namespace import merging, outbox, region_rows, witnessing
+from dwd.namespace import merging, missing, outbox, passing, region_rows, witnessing
 from dwd.namespace.awaited_segments import find_dead
 from dwd.namespace.commands import Command, FileData, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
@@ -176,7 +175,8 @@ class Feeding:
             for entry in entries:
                 left -= bytes_of(entry)
                 if left >= 0 and bytes_of(entry) and isinstance(entry.operation, StoreData):
-                    found.append((entry.index, bytes(await self._bytes(entry.operation))))
+                    payload = await self._bytes(entry.operation)
+                    found += [] if payload is None else [(entry.index, bytes(payload))]
         return tuple(found)
 
     async def _refresh(self) -> None:
@@ -190,7 +190,7 @@ class Feeding:
         origin = region_rows.find_region(self._metadata.state, request.origin)
         entries: tuple[Shipped, ...] = ()
         if origin is not None and region_rows.is_witness(self._metadata.state):
-            entries = tuple(witnessing.kept(self._metadata.state, origin, request.after, FEED_ROWS_MAX, FEED_BYTES_MAX))
+            entries = witnessing.handed_on(self._metadata.state, origin, request.after)
         return Feed(entries, entries[-1].index if entries else request.after, 0, 0)
 
     def _are_awaited(self) -> bool:
@@ -213,13 +213,13 @@ class Feeding:
 
     def _entries(self, after: LogIndex) -> Iterator[Shipped]:
         for index, row in outbox.shipped(self._metadata.state, after, FEED_ROWS_MAX, FEED_BYTES_MAX):
-            yield Shipped(index, row.time, row.operation, row.seen, row.meant)
+            yield Shipped(index, row.time, row.operation, row.seen, row.meant, row.passable)
 
     async def acked(self, region: RegionId, request: TellAcked) -> None:
         """What all regions have need not be kept.
 
         Who knows of a home in our place has passed our changes of that realm over. That is logged before its word, by
-        which they would be acknowledged. Raises Overloaded: it cannot be, so the word is not taken.
+        which they would be acknowledged. Raises Overloaded: it cannot be, so the word is not taken; or not all of it.
         """
         state = self._metadata.state
         for news in self._other_homes(request):
@@ -228,8 +228,14 @@ class Feeding:
         if self._other_homes(request) and not merging.copied_from(state):  # a whole sync waits for such words
             raise Overloaded("another region has taken its place as a home, and it has not heard of that yet")
         record = region_rows.find_region(state, region)
-        if record is not None and record.acked < request.index:
-            await self._metadata.perform(Acked(region, request.index))
+        if record is None or request.index <= record.acked:
+            return
+        is_older = record.witness and not request.passes
+        index = passing.before_passable(state, record.acked, request.index) if is_older else request.index
+        if index > record.acked:
+            await self._metadata.perform(Acked(region, index))
+        if index < request.index:
+            raise Overloaded("the word of a witness of that version counts when the regions with data are as far")
 
     def _other_homes(self, request: TellAcked) -> list[GiveWay]:
         """What it says of realms that we take for ours."""
@@ -241,14 +247,18 @@ class Feeding:
 
     async def segment(self, request: FetchSegment) -> tuple[SegmentBytes, Buffer]:
         """The bytes that a command names. Raises NothingToDo: it is not kept here any more; SegmentLost."""
-        before = LogIndex(request.index - 1)
-        row = next(islice(outbox.shipped(self._metadata.state, before, 1, 1), 1), None)
-        if row is None or row[0] != request.index or not isinstance(row[1].operation, StoreData):
+        row = outbox.find(self._metadata.state, request.index)
+        if row is None or not isinstance(operation := row.operation, StoreData):
             raise NothingToDo(f"command {request.index} is not in the outbox")
-        payload = await self._bytes(row[1].operation)
-        return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
+        payload = await self._bytes(operation)
+        if payload is not None:
+            return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
+        _log.warning("the segment of command %d is gone, and a region gets what is left of it in files", request.index)
+        length = 0 if operation.segment is None else operation.segment.length
+        return await self._of_files(operation.files, length, request.index if request.exact else None)
 
-    async def _bytes(self, operation: StoreData) -> Buffer:
+    async def _bytes(self, operation: StoreData) -> Buffer | None:
+        """None: its segment is gone for good."""
         segment = operation.segment
         if segment is None:
             return b""
@@ -260,8 +270,7 @@ class Feeding:
             except SegmentLost:
                 if state.find_segment(segment.id) is not None or self._may_come_back(current):
                     raise
-        _log.warning("segment %016x is gone, and a region gets what stands in its files now", segment.id)
-        return await self._as_they_are(operation.files, segment.length)
+        return None
 
     def _may_come_back(self, dead: Segment) -> bool:
         """Whether a brick of it is only away. Nobody heals a dead segment: else the feed would wait for ever."""
@@ -269,22 +278,33 @@ class Feeding:
         return any(one is not None and one.standing is not Standing.REMOVED for one in away)
 
     async def files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
-        """Ranges of files as they are now. Raises BadRequest, SegmentLost, Unreachable."""
+        """Ranges of files as they were at a moment. Raises BadRequest, SegmentLost, Unreachable."""
         ends = [at + count for file in request.files for _, count, at in file.ranges if min(at, count) >= 0]
         if not 0 <= max(ends, default=0) <= request.length <= SEGMENT_BYTES_MAX:
             raise BadRequest(f"{request.length} bytes do not hold what is asked for")
         await self._metadata.refresh()  # the sync may have begun at another node, which was further
-        payload = await self._as_they_are(request.files, request.length)
-        return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
+        return await self._of_files(request.files, request.length, request.moment)
 
-    async def _as_they_are(self, files: Iterable[FileData], length: int) -> Buffer:
-        """Ranges with what stands there now; zeros where nothing does."""
-        image = bytearray(length)
+    async def _of_files(
+        self, files: Iterable[FileData], length: int, moment: LogIndex | None
+    ) -> tuple[SegmentBytes, Buffer]:
+        """An older region names no moment, and takes nothing for lacking: it gets what stands there now, or zeros."""
+        image, given = bytearray(length), []
         for file in files:
             for offset, count, at in file.ranges:
-                try:
-                    found = await self._reader.read(file.number, offset, count)
-                except NamespaceRefusal:
-                    continue  # the file is gone
-                image[at : at + len(found)] = found
-        return image
+                for start, found in await self._read(file.number, (offset, count), moment):
+                    image[at + start - offset : at + start - offset + len(found)] = found
+                    given.append((at + start - offset, len(found)))
+        lacking = None if moment is None else missing.rest(given, length)
+        return SegmentBytes(xxhash.xxh3_64_intdigest(image), lacking), image
+
+    async def _read(self, number: InodeNumber, span: missing.Span, moment: LogIndex | None) -> list[tuple[int, Buffer]]:
+        """What can be given of a range, with its offsets. A file may change while it is read: so it is asked twice."""
+        state = self._metadata.state
+        found: list[tuple[int, Buffer]] = []
+        for part in [span] if moment is None else missing.as_of(state, number, span, moment):
+            with suppress(NamespaceRefusal):  # the file is gone
+                data = await self._reader.read(number, *part)
+                if moment is None or missing.as_of(state, number, part, moment) == [part]:
+                    found.append((part[0], data))
+        return found

@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from dwd.geo.lagging import Probes
 from dwd.model.errors import RegionRefused
+from dwd.model.ids import InodeNumber
 from dwd.model.region import LagTarget, RegionId, RegionStanding
 from dwd.model.schedule import rate_at, shown
 from dwd.model.units import NS_PER_S
-from dwd.namespace import comparing, merging, outbox, region_rows
+from dwd.namespace import comparing, merging, missing, outbox, region_rows
 from dwd.namespace.records import RegionRecord
 from dwd.ports import WallClock
 from dwd.services.regions.region_feeding import lacking
@@ -28,6 +29,7 @@ from dwd.wire.reports_regions import RegionListReport, RegionRow, RegionState
 
 _AWAY_S: Final = 15.0  # before it is a finding
 _HELD_S: Final = 5.0  # before it is said that its changes wait for those of another
+_INCOMPLETE_MAX: Final = 256  # files that are counted for a finding
 _PATHS_TOLD: Final = 3  # in a finding
 _REMOVED: Final = (
     "this region seems to have been removed, and what is written here stays here. If `dwd region ls` in another region "
@@ -64,6 +66,7 @@ class RegionLag:
         if self.regions.me and (kept := len(self.kept())):
             text = f"{kept} folders in `unshipped` of this node's data folder have files that their home does not have"
             yield Symptom(health.REGION_UNSHIPPED, "this node", text)
+        yield from self._incomplete()
         for row in self.shown():
             if row.differing:
                 text = f"{row.differing} files and directories whose home is region {row.name} are not here as there"
@@ -83,6 +86,13 @@ class RegionLag:
                 text = f"region {row.name} takes no change of this one, whose stamps are {ahead_s:.0f} s ahead"
                 advice = "a clock here was wrong; if that is too long to wait, this region has to join anew"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}: {advice}")
+
+    def _incomplete(self) -> Iterator[Symptom]:
+        files = missing.files_after(self.regions.metadata.state, InodeNumber(0), _INCOMPLETE_MAX)
+        if files:
+            count = f"{len(files)} files{' or more' if len(files) == _INCOMPLETE_MAX else ''}"
+            text = f"{sum(size for _, size in files)} bytes of {count} have not come from another region: `dwd fsck`"
+            yield Symptom(health.BYTES_MISSING, "files", text, len(files))
 
     def _has_removed_us(self, region: RegionId) -> bool:
         """As it seems: nobody tells one that was removed. While another answers, we may only not be known there yet."""

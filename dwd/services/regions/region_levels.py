@@ -20,9 +20,10 @@ from dwd.model.ids import LogIndex
 from dwd.model.region import GeoLevel, LagTarget, RealmId, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
 from dwd.namespace import keys, outbox, region_rows
-from dwd.namespace.commands import Command, StoreData
+from dwd.namespace.commands import Command
 from dwd.namespace.outbox import OUTBOX
 from dwd.namespace.outcomes import Done, Outcome, Refused
+from dwd.namespace.passing import holds_up, names_bytes
 from dwd.namespace.promising import has_given_way
 from dwd.namespace.realms import is_changed_here, is_leased
 from dwd.namespace.records import RealmRecord, RegionRecord
@@ -32,6 +33,7 @@ from dwd.ports import SteadyClock
 from dwd.services.timing.delays import DELAYS
 
 WAIT_S_MAX: Final = 25.0  # less than a mount waits for an answer
+_NO_ROW: Final = LogIndex(0)
 _LOOKED_AT_MAX: Final = 1000  # rows of the outbox, once: some ten milliseconds
 
 
@@ -43,7 +45,7 @@ class Levels:
     clock: SteadyClock
     target: LagTarget = attrs.field(factory=LagTarget)
     _heard: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _with_bytes: LogIndex | None = attrs.field(default=None, init=False)  # the last that named a segment; None: unknown
+    _with_bytes: LogIndex | None = attrs.field(default=None, init=False)  # the last that holds up others; None: unknown
     _followed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last command that was looked at
     _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # up to here some may not have been
     _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # by those that were
@@ -56,8 +58,13 @@ class Levels:
         operation = command.operation
         if isinstance(operation, Acked | PutRegion):
             self._look()
-        elif isinstance(operation, StoreData) and operation.segment is not None:
+        elif names_bytes(operation) and self._holds_up():
             self._with_bytes = self.state.index
+
+    def _holds_up(self) -> bool:
+        """Whether nothing behind the command in hand counts without its bytes."""
+        row = outbox.find(self.state, self.state.index) if self.state.volume.region else None
+        return row is not None and holds_up(row)
 
     def _follow(self, outcome: Outcome) -> None:
         """Nobody is told what is replayed at a start, or comes by a snapshot."""
@@ -121,18 +128,29 @@ class Levels:
     async def reached(self, outcome: Done) -> None:
         """Return when enough regions have it. Raises Unreachable: that is not known in time, or not any more."""
         realm = self._realm(outcome)
-        await (self._within_bound() if realm is None else self.kept(realm, outbox.last(self.state)))
+        if realm is None:
+            await self._within_bound()
+            return
+        index = max(inode.changed for inode in outcome.inodes)
+        row = outbox.find(self.state, index)
+        own = index if row is not None and names_bytes(row.operation) else _NO_ROW
+        await self.kept(realm, outbox.last(self.state), own)
 
-    async def kept(self, realm: RealmRecord, index: LogIndex) -> None:
-        """Return when our outbox up to a row is in as many regions as a realm wants. Raises Unreachable, likewise."""
+    async def kept(self, realm: RealmRecord, index: LogIndex, own: LogIndex = _NO_ROW) -> None:
+        """Return when our outbox up to a row is in as many regions as a realm wants. Raises Unreachable, likewise.
+
+        `own`: the row whose bytes are what is to be answered. Who votes for a later epoch may have passed them by.
+        """
         if self._with_bytes is None:
             self._with_bytes = self._found_with_bytes()
-        with_bytes = min(index, self._with_bytes)
+        with_bytes = max(own, min(index, self._with_bytes))
         with trio.move_on_after(WAIT_S_MAX), DELAYS.during("region", self._last()):
             while True:
                 heard, now = self._heard, region_rows.realms(self.state)[realm.id]
                 if not now.merges and self._is_replaced(realm, now):
                     raise Unreachable("another region has become its home: what was done here may not count")
+                if own and not now.merges and now.epoch != realm.epoch:
+                    raise Unreachable("its home was chosen anew meanwhile: it is not known where these bytes are")
                 if not self._is_awaited(now) or (self.holds(now) and self._is_kept(now, index, with_bytes)):
                     return
                 await heard.wait()
@@ -144,7 +162,7 @@ class Levels:
         return is_told or (now.home, now.reached) != (before.home, before.reached)
 
     def _found_with_bytes(self) -> LogIndex:
-        """The last that named a segment before this daemon began; one of the last rows, if none of these did.
+        """The last that held up others before this daemon began; one of the last rows, if none of these did.
 
         A region that has just taken over has none, and must not wait for bytes that the lost home would have to have.
         """
@@ -153,8 +171,8 @@ class Levels:
             row = self.state.store.last(start, end)
             if row is None:
                 return LogIndex(0)
-            end, operation = row[0], OUTBOX.decode(row[1]).operation
-            if isinstance(operation, StoreData) and operation.segment is not None:
+            end = row[0]
+            if holds_up(OUTBOX.decode(row[1])):
                 break
         return LogIndex(keys.number_of(end))
 

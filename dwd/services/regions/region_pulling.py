@@ -19,18 +19,19 @@ from msgspec.structs import replace
 
 from dwd.geo.lagging import Arrivals, Staleness
 from dwd.geo.pulling import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Unreachable
 from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import LagTarget, RealmId, RegionId
 from dwd.model.segment import Segment
 from dwd.model.units import MIB, NS_PER_S
-from dwd.namespace import merging, region_rows
+from dwd.namespace import merging, missing, region_rows
 from dwd.namespace.commands import Replicate, Shipped, StoreData
 from dwd.namespace.comparing import Verdict
 from dwd.namespace.policies import effective, strongest
 from dwd.namespace.promising import is_given_up
 from dwd.namespace.records import RegionRecord
+from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
@@ -108,6 +109,18 @@ class Progress:
 
 
 @attrs.frozen
+class Stored:
+    """The bytes of a command, on our bricks."""
+
+    segment: Segment
+    lacking: Sequence[missing.Span] = ()  # parts of it that the other region could not give
+
+    def named_by(self, data: StoreData) -> StoreData:
+        """That command, as it is logged here."""
+        return missing.without(replace(data, segment=self.segment), self.lacking)
+
+
+@attrs.frozen
 class Way:
     """One other region, and what it takes to have something of it."""
 
@@ -119,18 +132,27 @@ class Way:
     progress: Progress
     rate: Callable[[], int]  # bytes a second that may come; 0: no bound
 
-    async def store(self, length: int, wanted: Protection | None, request: FetchSegment | FetchFiles) -> Segment:
+    async def store(self, length: int, wanted: Protection | None, request: FetchSegment | FetchFiles) -> Stored:
         """Fetch so many bytes, and put them on our bricks, durably; nothing names them yet.
 
         Raises DwError: they cannot be had now, or have no room here; nothing is left of them.
         """
+        payload, lacking = await self.fetch(length, request)
+        if lacking and not all_nodes_are(self.metadata.state, WITH_MISSING_BYTES):
+            raise Unreachable(f"region {self.region} cannot give some bytes, and a node here is too old to note that")
+        return Stored(await self.keep(length, wanted, payload), lacking or ())
+
+    async def fetch(
+        self, length: int, request: FetchSegment | FetchFiles
+    ) -> tuple[bytes, Sequence[missing.Span] | None]:
+        """So many bytes, and which of them it could not give, unless it is too old to say. Raises DwError."""
         reply, payload = await self.calls.ask(self.region, replace(request, rate=self.rate()), _BYTES_S_MAX)
         if not isinstance(reply, SegmentBytes) or len(payload) < length:
             raise BadRequest(f"region {self.region} answers {type(reply).__name__} of {len(payload)} bytes")
-        return await self.keep(length, wanted, payload)
+        return payload, reply.lacking
 
     async def keep(self, length: int, wanted: Protection | None, payload: bytes) -> Segment:
-        """The same of bytes that have come."""
+        """Put bytes that have come on our bricks, as store() does."""
         buffer = new_buffer(length)
         buffer[:length] = memoryview(payload)[:length]
         with self.space.room_for(length):
@@ -146,7 +168,7 @@ class RegionPuller:
         self._segments = way.segments
         self._way = way
         self._progress = way.progress
-        self._stored: dict[LogIndex, Segment] = {}  # bytes that are here and not named yet
+        self._stored: dict[LogIndex, Stored] = {}  # bytes that are here and not named yet
         self._along: dict[LogIndex, bytes] = {}  # bytes that came with their commands
         self._streams = random.getrandbits(62) + 1  # the number of the first: no other leader's, or earlier one's
         self._told = LogIndex(0)  # how far we have said that we are, or are saying
@@ -173,7 +195,7 @@ class RegionPuller:
                     await self._turn(pull, nursery)
                 nursery.cancel_scope.cancel()
         finally:
-            unnamed = tuple(self._stored.values())
+            unnamed = tuple(one.segment for one in self._stored.values())
             await self._remove_unnamed(unnamed)
             self._land(unnamed)
         await trio.sleep(_ANEW_S)
@@ -271,9 +293,9 @@ class RegionPuller:
         try:
             wanted = self._protection_of(effect.entry)
             if index in self._along:
-                self._stored[index] = await self._way.keep(length, wanted, self._along.pop(index))
+                self._stored[index] = Stored(await self._way.keep(length, wanted, self._along.pop(index)))
             else:
-                self._stored[index] = await self._way.store(length, wanted, FetchSegment(index))
+                self._stored[index] = await self._way.store(length, wanted, FetchSegment(index, exact=True))
         except DwError as failure:
             self._failed(pull, effect, failure)
         else:
@@ -293,7 +315,7 @@ class RegionPuller:
         await self._metadata.catch_up()  # a backlog may come faster than the state store's disk takes it
         entries = tuple(map(self._ours, effect.entries))
         operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere)
-        named = [self._stored.pop(entry.index) for entry in effect.entries if entry.index in self._stored]
+        named = [self._stored.pop(entry.index).segment for entry in effect.entries if entry.index in self._stored]
         try:
             await self._metadata.perform(operation, partial(self._land, named))
         except DwError as failure:
@@ -329,7 +351,7 @@ class RegionPuller:
         stored = self._stored.get(entry.index)
         if stored is None or not isinstance(entry.operation, StoreData):
             return entry
-        return replace(entry, operation=replace(entry.operation, segment=stored))
+        return replace(entry, operation=stored.named_by(entry.operation))
 
     def _land(self, segments: Sequence[Segment]) -> None:
         for segment in segments:
@@ -361,7 +383,9 @@ class RegionPuller:
             if is_given_up(self._metadata.state, self._region):
                 await trio.sleep(_GIVEN_UP_S)
             elif record is not None and not record.torn and record.applied > self._told:
-                word, self._told = TellAcked(record.applied, self._other_homes()), record.applied
+                state = self._metadata.state
+                passes = region_rows.is_witness(state) and all_nodes_are(state, WITH_MISSING_BYTES)
+                word, self._told = TellAcked(record.applied, self._other_homes(), passes), record.applied
                 await self._metadata.barrier()
                 return word
             else:

@@ -24,7 +24,7 @@ from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import FileData, StoreData, Transfer
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import Answer, Fetch, Merge, Step, catch_up
-from dwd.services.regions.region_pulling import RegionPuller, Way
+from dwd.services.regions.region_pulling import RegionPuller, Stored, Way
 from dwd.wire.region_messages import (
     AskSync,
     BeginSync,
@@ -45,11 +45,11 @@ _TO_COME: Final = Protection(1, 0)
 
 @attrs.define(eq=False)
 class _Coming:
-    """Bytes on their way, and the command that they are for: it names `promised`, and is to name `segment`."""
+    """Bytes on their way, and the command that they are for: it names `promised`, and is to name `stored`."""
 
     promised: SegmentId
     here: trio.Event = attrs.field(factory=trio.Event)
-    segment: Segment | None = None
+    stored: Stored | None = None
 
 
 class RegionSyncer:
@@ -125,7 +125,7 @@ class RegionSyncer:
                         await self._log_all(0)  # what is asked next depends on it
                         answer = (await self._ask(AskSync(begun.sync, step, self._way.rate()), SyncAnswer)).portion
                     case Fetch():
-                        answer = self._promise(step, nursery)
+                        answer = self._promise(step, begun.begun.upto, nursery)
                     case Merge():
                         await self._merge(step.upto)
                     case Transfer():
@@ -151,7 +151,7 @@ class RegionSyncer:
             raise BadRequest(f"region {self._way.region} answers {type(reply).__name__}")
         return reply
 
-    def _promise(self, step: Fetch, nursery: trio.Nursery) -> StoreData:
+    def _promise(self, step: Fetch, moment: LogIndex, nursery: trio.Nursery) -> StoreData:
         """Have the bytes fetched; until they are here a segment stands for them that is not there."""
         files: list[FileData] = []
         length = 0
@@ -160,18 +160,18 @@ class RegionSyncer:
             length += count
         coming = _Coming(self._metadata.new_segment_id())
         self._coming[coming.promised] = coming
-        nursery.start_soon(self._fetch, coming, FetchFiles(tuple(files), length))
+        nursery.start_soon(self._fetch, coming, FetchFiles(tuple(files), length, moment=moment))
         promised = Segment(LogIndex(0), coming.promised, _TO_COME, length, length, (), b"")
         return StoreData(promised, tuple(files))
 
     async def _fetch(self, coming: _Coming, request: FetchFiles) -> None:
         try:
-            segment = await self._way.store(request.length, None, request)
+            stored = await self._way.store(request.length, None, request)
         except DwError as failure:
             if not isinstance(failure, Unreachable):
                 self._do_without_doubted_bytes()
             raise
-        self._unnamed[segment.id] = coming.segment = segment
+        self._unnamed[stored.segment.id], coming.stored = stored.segment, stored
         coming.here.set()
 
     def _do_without_doubted_bytes(self) -> None:
@@ -191,13 +191,12 @@ class RegionSyncer:
             return
         coming = self._coming.pop(step.data.segment.id)
         await coming.here.wait()
-        segment = coming.segment
-        if segment is None:
+        if coming.stored is None:
             raise BadRequest("the bytes of a file did not come")
+        segment = coming.stored.segment
         self._unnamed.pop(segment.id, None)
         named = partial(self._segments.in_flight.discard, segment.id)
-        data = StoreData(segment, step.data.files)
-        await self._metadata.perform(replace(step, data=data), named)
+        await self._metadata.perform(replace(step, data=coming.stored.named_by(step.data)), named)
 
     async def _remove_unnamed(self) -> None:
         await self._segments.abandon(self._unnamed.values())

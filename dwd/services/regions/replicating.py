@@ -18,6 +18,7 @@ from dwd.namespace.sessions import WITH_MERGING_BY_NAME, WITH_SETTLING, all_node
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.region_mending import RegionMender
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
 from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.services.segments.segments import Segments
@@ -133,11 +134,16 @@ class Replicating:
         parts = (self._metadata, self._segments, self._space, self._calls, followed.progress)
         way = Way(region, *parts, partial(self._rate, region))
         with followed.scope:
-            while True:
-                followed.turn = trio.CancelScope()
-                with followed.turn:
-                    record = region_rows.find_region(self._metadata.state, region)
-                    if followed.progress.whole or (record is not None and record.torn):
-                        await RegionSyncer(way, self._keep).run()
-                    else:
-                        await RegionPuller(way).run()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(RegionMender(way).run)
+                await self._take_turns(way, followed)
+
+    async def _take_turns(self, way: Way, followed: _Followed) -> None:
+        while True:
+            followed.turn = trio.CancelScope()
+            with followed.turn:
+                record = region_rows.find_region(self._metadata.state, way.region)
+                if followed.progress.whole or (record is not None and record.torn):
+                    await RegionSyncer(way, self._keep).run()
+                else:
+                    await RegionPuller(way).run()

@@ -19,6 +19,7 @@ from dwd.model.region import RealmId, RegionId
 from dwd.model.units import MIB
 from dwd.namespace import region_rows
 from dwd.namespace.locating import paths
+from dwd.namespace.missing import has_missing
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
 from dwd.namespace.strays import to_keep
@@ -26,6 +27,7 @@ from dwd.services.files.reading import FileReader
 from dwd.services.metadata.snapshots import Snapshots
 
 _log = logging.getLogger("dwd")
+_INCOMPLETE: Final = b"/(incomplete)"  # the folder of copies in which zeros stand for bytes that never came here
 _PIECE_BYTES: Final = 4 * MIB
 _DIFFERING_BYTES_MAX: Final = 1024 * MIB  # refuse: the data folder has the log and the state, too
 
@@ -85,7 +87,7 @@ class StrayKeeping:
     async def _fill(self, name: str, found: Sequence[tuple[bytes, Inode]], home: RegionId) -> None:
         await trio.to_thread.run_sync(self.files.begin, name)
         for path, inode in found:
-            await self._copy(name, path, inode)
+            await self._copy(name, _INCOMPLETE + path if has_missing(self.state, inode.number) else path, inode)
         await trio.to_thread.run_sync(self.files.finish, name)
         _log.warning("%d files that region %d does not have are kept in unshipped/%s", len(found), home, name)
 

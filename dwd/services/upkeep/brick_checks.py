@@ -9,6 +9,7 @@ import attrs
 
 from dwd.model.errors import BrickInUse, NotSafe, TooSmall
 from dwd.model.ids import BrickId
+from dwd.namespace.awaited_segments import awaited_on
 from dwd.namespace.state import State
 from dwd.placement.balance import Shortfall, drain_shortfall
 from dwd.placement.capacity import reserve_bytes
@@ -39,6 +40,7 @@ class DrainCost:
     exposed: Exposed | None  # with a shortfall: what would stay
     is_last: bool  # no other takes anything
     without_room: int  # bytes of shards that fit on no other brick, short of its reserve
+    awaited: int  # dead segments with a shard there that another region has yet to fetch: they are not moved
 
     @property
     def obstacle(self) -> str:
@@ -55,6 +57,7 @@ class LossCost:
 
     held: Held
     exposed: Exposed
+    awaited: int = 0  # as of a drain
 
     @property
     def unreadable(self) -> int:
@@ -73,7 +76,8 @@ def drain_cost(
     held = held_on(state, beat).get(brick, Held())
     others = [attrs.evolve(one, weight=0.0) if one.brick == brick else one for one in known]
     takers = Takers(others, WithinRoom(others, _rooms_for_drain(rooms, brick, held)))
-    return DrainCost(held, shortfall, exposed, is_last, bytes_without_room(state, brick, takers, beat))
+    without_room = bytes_without_room(state, brick, takers, beat)
+    return DrainCost(held, shortfall, exposed, is_last, without_room, awaited_on(state, brick, beat))
 
 
 def _rooms_for_drain(rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held: Held) -> dict[BrickId, BrickSpace]:
@@ -89,7 +93,9 @@ def _rooms_for_drain(rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held
 def loss_cost(state: State, brick: BrickId, gone: Collection[BrickId], bad: BadShards, beat: Beat) -> LossCost:
     """What would become of everything that a brick has a shard of."""
     held = held_on(state, beat).get(brick, Held())
-    return LossCost(held, expose(state, judge_loss_of(brick, gone, bad), EXAMPLES, beat))
+    return LossCost(
+        held, expose(state, judge_loss_of(brick, gone, bad), EXAMPLES, beat), awaited_on(state, brick, beat)
+    )
 
 
 def check_drain(brick: BrickId, cost: DrainCost) -> None:
@@ -136,6 +142,15 @@ def check_room(brick: BrickId, held: Held, free: int) -> None:
         raise TooSmall(
             f"brick {brick} holds {held.bytes} bytes, and the folder has room for {free}: name a bigger disk"
         )
+
+
+def with_awaited(warning: str, awaited: int) -> str:
+    """A warning, and what is to be said of segments that are kept for other regions."""
+    kept = (
+        f"it has shards of {awaited} segments that are kept for another region, and are neither moved nor healed: "
+        "let all regions catch up (`dwd region ls`) before more bricks go"
+    )
+    return "; ".join(filter(None, (warning, kept if awaited else "")))
 
 
 def worst(exposed: Exposed) -> str:

@@ -26,7 +26,7 @@ from dwd.placement.holdings import holdings
 from dwd.placement.rendezvous import Candidate
 from dwd.services.metadata.snapshots import Beat, ShowProgress, Snapshots
 from dwd.services.segments.diagnosis import candidates
-from dwd.services.upkeep.brick_checks import DrainCost, check_drain, drain_cost
+from dwd.services.upkeep.brick_checks import DrainCost, check_drain, drain_cost, with_awaited
 from dwd.services.upkeep.brick_register import BrickRegister
 from dwd.services.upkeep.exposure import Held, held_on
 from dwd.services.upkeep.moving import Mover
@@ -151,7 +151,7 @@ class BrickOperations:
             await self._stand(number, Standing.DRAINING, "drained by an operator")
         report = self._report(number, cost.held, dry_run=dry_run)
         exposed = () if cost.exposed is None else cost.exposed.rows
-        return replace(report, exposed=exposed, warning=_drain_warning(cost))
+        return replace(report, exposed=exposed, warning=with_awaited(_drain_warning(cost), cost.awaited))
 
     async def take_back(self, number: BrickId, *, dry_run: bool) -> BrickReport:
         """Have a brick that drains or was ejected in service again. Raises UnknownBrick, NothingToDo."""

@@ -18,7 +18,15 @@ from dwd.model.topology import Standing
 from dwd.ports import BrickSpace
 from dwd.services.bricks.census import shards_on
 from dwd.services.metadata.snapshots import ShowProgress, Snapshots
-from dwd.services.upkeep.brick_checks import LossCost, check_removal, check_replacement, check_room, loss_cost, worst
+from dwd.services.upkeep.brick_checks import (
+    LossCost,
+    check_removal,
+    check_replacement,
+    check_room,
+    loss_cost,
+    with_awaited,
+    worst,
+)
 from dwd.services.upkeep.brick_operations import check_folder
 from dwd.services.upkeep.brick_register import BrickRegister, working
 from dwd.services.upkeep.exposure import Exposed, Held
@@ -159,6 +167,7 @@ class BrickReplacing:
         return await self.snapshots.ask(lambda state, beat: loss_cost(state, number, absent, bad, beat))
 
     def _report(self, number: BrickId, cost: LossCost, *, dry_run: bool) -> BrickReport:
+        warning = f"without what it holds, {worst(cost.exposed)}" if cost.held.shards else ""
         return BrickReport(
             id=number,
             path=self.register.shown_path(number),
@@ -168,6 +177,6 @@ class BrickReplacing:
             shards=cost.held.shards,
             bytes_to_move=cost.held.bytes,
             seconds=self.rate().seconds(cost.exposed.touched_bytes),
-            warning=f"without what it holds, {worst(cost.exposed)}" if cost.held.shards else "",
+            warning=with_awaited(warning, cost.awaited),
             exposed=cost.exposed.rows,
         )

@@ -16,6 +16,8 @@ import trio
 from dwd.model.errors import BrickFault
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
+from dwd.model.shown import shown_name
+from dwd.namespace.locating import paths
 from dwd.namespace.state import State
 from dwd.namespace.store import Store
 from dwd.namespace.survey import Survey, survey
@@ -33,6 +35,7 @@ _STRAYS_MAX: Final = FINDINGS_MAX  # of one brick, looked at a second time; the 
 _NAMES_MAX: Final = 5  # segments named for all of which the same is said
 _BRING_BACK: Final = "bring its bricks back (`dwd brick ls`); if they are gone for good, restore it from a backup"
 _BACKUP: Final = "restore what it concerns from a backup; keep a copy of the data folder for an analysis"
+_FETCHED: Final = "they come when the region that has them is reached; if it is lost, write the file anew or remove it"
 _MENDS: Final = "healing computes it from the other shards: `dwd heal status`"
 _SCRUB: Final = "`dwd scrub start --wait` writes it anew; if it comes again, see to the disk"
 _NEEDS_BRICK: Final = "bring the brick back, or add or replace one: healing then completes it by itself"
@@ -162,9 +165,11 @@ class Fsck:
             findings.add("damaged-store", "error", "state store", problem, _BACKUP)
         for rot in await self._find_rot():
             findings.add(f"damaged-{rot.what}", "warning", f"brick {rot.brick}", rot.detail, _SCRUB)
-        surveyed, numbers = await trio.to_thread.run_sync(self._survey, show)
+        surveyed, numbers, incomplete = await trio.to_thread.run_sync(self._survey, show)
         for defect in surveyed.defects:
             findings.add(defect.code, "error", defect.subject, defect.detail, _BACKUP)
+        for path, count in incomplete:
+            findings.add("missing-bytes", "error", path, f"{count} of its bytes never came to this region", _FETCHED)
         shards, verified = await self.verify_segments(numbers, findings, show, read_bytes=read_bytes)
         await self.find_strays(findings)
         return FsckReport(
@@ -179,15 +184,18 @@ class Fsck:
             limits=findings.limits(),
         )
 
-    def _survey(self, show: _ShowProgress) -> tuple[Survey, list[SegmentId]]:
-        """In a worker thread, over a snapshot."""
+    def _survey(self, show: _ShowProgress) -> tuple[Survey, list[SegmentId], list[tuple[str, int]]]:
+        """In a worker thread, over a snapshot; with all segments, and the files of which so many bytes are missing."""
 
         def progress(rows: int) -> None:
             trio.from_thread.run_sync(show, Progress(rows, 0, "rows", "metadata"))
 
         with self._open_snapshot() as store:
             state = State(store)
-            return survey(state, progress), [segment.id for segment in state.segments(b"S")]
+            surveyed = survey(state, progress)
+            named = paths(state, surveyed.missing)
+            incomplete = sorted((shown_name(path), surveyed.missing[number]) for number, path in named.items())
+            return surveyed, [segment.id for segment in state.segments(b"S")], incomplete
 
     async def verify_segments(
         self, numbers: list[SegmentId], findings: Findings, show: _ShowProgress, *, read_bytes: bool

@@ -150,7 +150,7 @@ class GarbageCollector:
         if kept.given_up:
             _log.warning(
                 "for want of room, %d segments are removed that another region has not fetched: until it has caught "
-                "up, it may show zeros or later bytes in their place; do not promote it before",
+                "up, it cannot read these bytes; do not promote it before",
                 kept.given_up,
             )
         return kept.segments

@@ -120,7 +120,7 @@ def parcel(origin: Site, site: Site, rows: int) -> Replicate:
         operation = row.operation
         if isinstance(operation, StoreData) and operation.segment is not None:
             operation = replace(operation, segment=site.segment(origin.written[operation.segment.id]))
-        entries.append(Shipped(index, row.time, operation, row.seen))
+        entries.append(Shipped(index, row.time, operation, row.seen, passable=row.passable))
         upto = index
     if len(entries) < rows:
         upto = origin.state.volume.changed

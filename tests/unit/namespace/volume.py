@@ -100,12 +100,13 @@ class Volume:
         self.do(StoreData(segment, (FileData(number, ((offset, segment.length, 0),)),)))
 
     def read(self, number: InodeNumber, offset: int = 0, length: int | None = None) -> bytes:
-        """The bytes that a reader would see."""
+        """The bytes that a reader would see; question marks where he would be told that they are missing."""
         size = self.inode(number).size
         end = size if length is None else min(size, offset + length)
         content = bytearray(max(0, end - offset))
         for start, extent in extents_within(self.state, number, offset, end):
             raw = extent.data if extent.inline else self.written[extent.segment][extent.at : extent.at + extent.length]
+            raw = b"?" * extent.length if extent.missing else raw
             assert len(raw) == extent.length
             content[start - offset : start - offset + extent.length] = raw
         return bytes(content)

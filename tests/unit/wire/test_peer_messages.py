@@ -161,7 +161,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v8.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v8.1.txt").read_text().splitlines()
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
@@ -204,6 +204,17 @@ def test_what_version_7_says() -> None:
     assert wire.decode_peer_request(bytes.fromhex(grown.removeprefix("AskSync "))) in REQUESTS
     new = {line.split()[0] for line in now - before} - {"AskSync"}
     assert {wire.protocol_of(request) for request in REQUESTS if type(request).__name__ in new} == {8}
+
+
+def test_what_was_said_before_bytes_could_be_missing() -> None:
+    """It is understood: who says nothing of them asks for, and gives, what stands there now."""
+    before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8, 8.1))
+    old = dict(line.split() for line in before - now)
+    assert {wire.decode_peer_reply(bytes.fromhex(old.pop(name))) in REPLIES for name in ("Feed", "SegmentBytes")} == {
+        True
+    }
+    assert old.keys() == {"FetchSegment", "FetchFiles", "TellAcked"}
+    assert all(wire.decode_peer_request(bytes.fromhex(raw)) in REQUESTS for raw in old.values())
 
 
 def test_heartbeats_have_only_grown() -> None:

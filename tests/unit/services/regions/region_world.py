@@ -16,7 +16,7 @@ from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
-from dwd.namespace import region_rows, witnessing
+from dwd.namespace import region_rows
 from dwd.namespace.commands import Command, MakeNode, Operation, Replicate
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import list_directory
@@ -41,7 +41,7 @@ from dwd.wire.region_messages import (
     AskVote,
     AskWord,
     ConfirmRead,
-    Feed,
+    FetchFiles,
     FetchSegment,
     RegionRequest,
     TellAcked,
@@ -116,8 +116,12 @@ class Region:
 
     async def pull(self, other: RegionId) -> None:
         """Follow another region as a daemon does, until a whole sync would have to come."""
+        await RegionPuller(self.way(other)).run()
+
+    def way(self, other: RegionId) -> Way:
+        """To another region."""
         parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
-        await RegionPuller(Way(other, *parts, Progress(Staleness(0.0)), lambda: 0)).run()
+        return Way(other, *parts, Progress(Staleness(0.0)), lambda: 0)
 
     def replicating(self) -> Replicating:
         """What follows all others, as long as no whole sync has to come."""
@@ -229,17 +233,15 @@ class Calls:
             case FetchSegment():
                 reply, payload = await other.feeding.segment(request)
                 return reply, bytes(payload)
-            case AskFeed(origin=0):
+            case FetchFiles():
+                reply, payload = await other.feeding.files(request)
+                return reply, bytes(payload)
+            case AskFeed():
                 return await other.feeding.feed(self.sender, request), b""
             case AskWord():
                 return await other.fail_over.word(self.sender, request), b""
             case AskVote():
                 return await other.fail_over.vote(self.sender, request), b""
-            case AskFeed():
-                origin = region_rows.find_region(other.site.state, request.origin)
-                assert origin is not None
-                entries = tuple(witnessing.kept(other.site.state, origin, request.after, 9, 1 << 20))
-                return Feed(entries, entries[-1].index if entries else request.after, 0, 0), b""
             case _:
                 raise AssertionError(request)
 

@@ -23,6 +23,7 @@ from dwd.services.files.reading import FileReader
 from dwd.services.files.space import Room
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.segments.segments import new_buffer
+from dwd.services.upkeep.brick_checks import drain_cost, loss_cost, with_awaited
 from dwd.services.upkeep.fsck import Findings, Fsck
 from dwd.wire.region_messages import FetchFiles, FetchSegment
 from tests.unit.services.plant import LENGTH, NoSpaceKeeper, Plant
@@ -93,11 +94,11 @@ async def test_a_region_gets_the_bytes_of_a_file_that_was_removed_since(tmp_path
 
 
 async def test_a_region_waits_for_bricks_that_are_away_but_not_for_ever(tmp_path: Path) -> None:
-    """Zeros in the place of bytes are the last resort."""
+    """Then it is told that they are lacking."""
     plant, feeding = _with_a_region(tmp_path)
     number = plant.make(b"file")
     await plant.write(number)
-    asked = FetchSegment(plant.state.index)
+    asked = FetchSegment(plant.state.index, exact=True)
     _remove(plant, b"file", number)
     for brick in (1, 2, 3):
         await plant.hide(brick)
@@ -105,7 +106,21 @@ async def test_a_region_waits_for_bricks_that_are_away_but_not_for_ever(tmp_path
         await feeding.segment(asked)
     for brick in (1, 2, 3):
         plant.stand(brick, Standing.REMOVED)
-    assert (await feeding.segment(asked))[1] == bytes(LENGTH)
+    assert (await feeding.segment(asked))[0].lacking == ((0, LENGTH),)
+
+
+async def test_a_brick_that_goes_says_what_is_awaited(tmp_path: Path) -> None:
+    """It holds nothing that lives."""
+    plant, _ = _with_a_region(tmp_path)
+    number = plant.make(b"file")
+    await plant.write(number)
+    _remove(plant, b"file", number)
+    assert drain_cost(plant.state, BrickId(1), (), {}, lambda _: None).awaited == 1
+    assert "shards of 1 segments" in with_awaited(
+        "", loss_cost(plant.state, BrickId(1), (), lambda _: (), lambda _: None).awaited
+    )
+    plant.do(Acked(TWO, plant.state.index))
+    assert not drain_cost(plant.state, BrickId(1), (), {}, lambda _: None).awaited
 
 
 async def test_what_was_written_while_garbage_is_collected_is_awaited(tmp_path: Path) -> None:
@@ -125,16 +140,20 @@ async def test_what_was_written_while_garbage_is_collected_is_awaited(tmp_path: 
 async def test_a_volume_without_room_keeps_nothing_for_a_region(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It says so. The region gets what stands in the file now, by a command as by the ranges of a whole sync."""
+    """It says so. The region gets what was only repacked, by a command as by the ranges of a whole sync."""
     plant, feeding = _with_a_region(tmp_path)
     number = plant.make(b"file")
     segment = await plant.write(number)
-    by_command = FetchSegment(plant.state.index)
-    by_ranges = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH)
+    by_command = FetchSegment(plant.state.index, exact=True)
+    by_ranges = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH, moment=plant.state.index)
     monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: Room(LENGTH - 1, 1 << 30))
     await _repack_and_collect(plant, segment.id)
     assert "for want of room, 1 segments" in caplog.text
     assert (await feeding.segment(by_command))[1] == (await feeding.files(by_ranges))[1] == plant.model[number]
+    await plant.write(number)
+    assert (
+        (await feeding.segment(by_command))[0].lacking == (await feeding.files(by_ranges))[0].lacking == ((0, LENGTH),)
+    )
 
 
 async def test_bricks_that_are_away_are_no_want_of_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

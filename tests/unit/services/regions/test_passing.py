@@ -1,0 +1,146 @@
+"""Two regions with data and a witness, and one of the two is lost: a case for each line of the table in the manual."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Final
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.testing import MockClock
+
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.region import GeoLevel
+from dwd.namespace.commands import FileData, SetAttributes, StoreData
+from dwd.namespace.realms import next_realm, shown
+from dwd.namespace.strays import to_keep
+from dwd.services.regions import region_pulling
+from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_mending import RegionMender
+from tests.unit.namespace.sites import enter, found, ship
+from tests.unit.namespace.volume import DIRECTORY
+from tests.unit.services.regions.groups import regions_of
+from tests.unit.services.regions.region_world import Region, World, pulling, running
+
+_DOCUMENT: Final = Path(__file__).parents[4] / "docs/OPERATIONS.md"
+_WRITES: Final = {  # the file, and the offset
+    "at level eventual or local": (b"near", 0),
+    "at level quorum, where the file had no bytes": (b"far", 3),
+    "at level quorum, over bytes of the file": (b"far", 0),
+}
+
+
+def lines() -> list[tuple[str, ...]]:
+    """Of the table."""
+    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in _DOCUMENT.read_text().splitlines()]
+    return [tuple(row) for row in rows if len(row) == 4 and row[0] in _WRITES]
+
+
+def test_every_write_has_its_line() -> None:
+    """No case goes untested by another wording."""
+    assert [line[0] for line in lines()] == list(_WRITES)
+
+
+@asynccontextmanager
+async def _one_is_lost(*, fails_over: bool = True) -> AsyncIterator[tuple[World, dict[bytes, InodeNumber]]]:
+    """With a file at level quorum and one at level local, both of which it has. Until the end the others follow."""
+    one = found()
+    two = enter("two", [one])
+    sites = one, two, enter("three", [one, two], witness=True)
+    async with running(*sites, voters=None if fails_over else ()) as world, pulling(world):
+        home, local = world.regions[one.region], one.make(b"local", DIRECTORY).number
+        realm = replace(shown(home.realm), id=next_realm(one.state), root=local, level=GeoLevel.LOCAL, voters=())
+        await home.metadata.perform(realm)
+        files = {b"near": one.make(b"near", parent=local).number, b"far": one.make(b"far").number}
+        for number in files.values():
+            assert await _write(home, number, 0, b"old")
+        world.lost.add(two.region)
+        yield world, files
+
+
+async def _write(home: Region, number: InodeNumber, offset: int, data: bytes) -> bool:
+    return await home.change(StoreData(home.site.segment(data), (FileData(number, ((offset, len(data), 0),)),)))
+
+
+@pytest.mark.parametrize(("write", "itself", "others", "shown_then"), lines())
+async def test_line(write: str, itself: str, others: str, shown_then: str, autojump_clock: MockClock) -> None:
+    """Then the other is back, and the home is lost before that has caught up. Nothing that was acknowledged goes."""
+    async with _one_is_lost() as (world, files):
+        home, other, _ = world.regions.values()
+        name, offset = _WRITES[write]
+        assert await _write(home, files[name], offset, b"NEW") == (itself == "is acknowledged")
+        small = StoreData(None, (FileData(files[b"far"], (), ((6, b"!"),)),))
+        assert await home.make(b"named") == await home.change(small) == (others == "go on")
+        world.lost = {home.site.region}
+        await trio.sleep(60)
+        assert other.holds
+        assert (other.site.find(b"named") is not None) == (others == "go on")
+        assert other.site.read(files[b"far"], 0, 3) == b"old"
+        assert other.site.read(files[b"far"], 6) == (b"!" if others == "go on" else b"")
+        assert other.site.read(files[name], offset, 3) == {"missing": b"???", "as before": b"old"}[shown_then]
+        other.site.check()
+        await trio.sleep(1)
+        world.lost.clear()
+        await RegionMender(other.way(home.site.region)).mend()
+        assert other.site.read(files[name], offset, 3) == {"missing": b"NEW", "as before": b"old"}[shown_then]
+
+
+async def test_a_last_write_is_not_inherited(autojump_clock: MockClock) -> None:
+    """Nothing behind it has counted: the file stays whole."""
+    async with _one_is_lost() as (world, files):
+        home, other, _ = world.regions.values()
+        assert not await _write(home, files[b"far"], 3, b"NEW")
+        world.lost = {home.site.region}
+        await trio.sleep(60)
+        assert other.holds
+        assert other.site.read(files[b"far"]) == b"old"
+
+
+async def test_a_region_that_is_only_cut_off_passes_nothing(autojump_clock: MockClock) -> None:
+    """It reaches the witness, and would not win: its word to the home must go on meaning that it has the bytes."""
+    async with _one_is_lost() as (world, files):
+        home, other, _ = world.regions.values()
+        world.part(home.site.region, other.site.region)
+        world.lost.clear()
+        assert await _write(home, files[b"near"], 0, b"NEW")
+        assert await home.make(b"named")
+        await trio.sleep(60)
+        assert other.site.read(files[b"near"]) == b"old"
+
+
+async def test_who_is_promoted_by_hand_has_what_the_witness_has(autojump_clock: MockClock) -> None:
+    """And is told that bytes are missing."""
+    async with _one_is_lost(fails_over=False) as (world, files):
+        home, other, _ = world.regions.values()
+        assert await _write(home, files[b"near"], 0, b"NEW")
+        assert await home.make(b"named")
+        world.lost = {home.site.region}
+        report = await RealmSettings(regions_of(other.site), other.calls).promote("", "", force=False, dry_run=False)
+        assert other.site.find(b"named", ROOT) is not None
+        assert "`dwd fsck` names the files" in report.warning
+
+
+async def test_the_old_home_keeps_a_file_whose_bytes_the_new_one_misses(autojump_clock: MockClock) -> None:
+    """Though all that it had not shipped is another mode: a whole sync will put the new home's file in its place."""
+    async with _one_is_lost() as (world, files):
+        home, other, _ = world.regions.values()
+        assert not await _write(home, files[b"far"], 3, b"NEW")
+        assert await home.make(b"named")
+        world.lost = {home.site.region}
+        assert not await home.change(SetAttributes(files[b"far"], mode=0o600))
+        await trio.sleep(60)
+        ship(other.site, home.site)
+        assert to_keep(home.site.state, home.realm) == {files[b"far"]}
+
+
+async def test_an_older_witness_counts_as_before(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+    """It would vote for a home that lacks what follows the write."""
+    monkeypatch.setattr(region_pulling, "all_nodes_are", lambda *_: False)
+    async with _one_is_lost(fails_over=False) as (world, files):
+        home = next(iter(world.regions.values()))
+        assert await home.make(b"before")
+        assert await _write(home, files[b"near"], 0, b"NEW")
+        assert not await home.make(b"behind")
+        world.lost.clear()
+        assert await home.make(b"again")
