@@ -89,3 +89,16 @@ def test_a_region_that_catches_up_shows_what_the_home_showed(two: tuple[Site, Si
     away.ask("region limit", "home", "0")
     wait_until_same(here, there)
     wait_until(lambda: not home.ask("status")["segments"]["dead"], "it is collected at home")
+
+
+@pytest.mark.slow
+def test_a_link_that_is_cut_one_way_is_shown(two: tuple[Site, Site]) -> None:
+    """By the region that is reached and does not reach the other, after two probes; who resumes sends one at once."""
+    home, away = two
+    wait_until(lambda: home.rows()["away"].state == "active", "it follows", 60)
+    home.wire.sever()
+    for site, other in ((away, "home"), (home, "away")):
+        site.ask("region pause", other)
+        site.ask("region resume", other)
+    wait_until(lambda: away.rows()["home"].one_way, "it is seen to be one way", 60)
+    assert not home.rows()["away"].one_way

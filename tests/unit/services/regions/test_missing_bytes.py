@@ -33,6 +33,7 @@ from dwd.namespace.commands import (
     StoreData,
     Unlink,
 )
+from dwd.namespace.passing import passed
 from dwd.namespace.realms import shown
 from dwd.namespace.repacking import plan_inline
 from dwd.ports import RegionCalls
@@ -53,7 +54,8 @@ from dwd.wire.region_messages import (
     SyncAnswer,
     SyncBegun,
 )
-from tests.unit.namespace.sites import copy_of, enter, found, ship, sync
+from tests.unit.namespace.sites import copy_of, cursor, enter, found, ship, sync
+from tests.unit.namespace.volume import STEP_NS
 from tests.unit.services.regions.region_world import Region, World, pulling
 
 
@@ -224,6 +226,24 @@ async def test_an_active_active_file_is_fetched_when_it_is_settled(autojump_cloc
         nursery.cancel_scope.cancel()
     assert pair.away.site.view() == pair.home.site.view()
     pair.away.site.check()
+
+
+@pytest.mark.parametrize("is_ours_later", [False, True])
+async def test_a_conflict_keeps_missing_bytes_in_the_version_that_has_them(*, is_ours_later: bool) -> None:
+    """A change is taken back and applied again with them, whichever wins."""
+    pair = Pair()
+    home, away = pair.home.site, pair.away.site
+    home.do(replace(shown(pair.home.realm), mode=RealmMode.ACTIVE_ACTIVE))
+    ship(home, away)
+    after, later = cursor(away, home), away if is_ours_later else home
+    later.state.volume.clock = max(home.now, away.now) + 5 * STEP_NS
+    home.write(pair.file, 0, b"abcd")
+    away.write(pair.file, 0, b"WX")
+    entries = tuple(map(passed, (await pair.home.feeding.feed(away.region, AskFeed(after, 0))).entries))
+    away.do(Replicate(home.region, after, entries, entries[-1].index))
+    assert sorted(view[3] for number, view in away.view().items() if number != ROOT) == [b"????", b"WX"]  # type: ignore[type-var]
+    assert away.read(pair.file) == (b"WX" if is_ours_later else b"????")
+    away.check()
 
 
 async def test_a_new_home_keeps_them_missing_and_hands_that_on(tmp_path: Path, autojump_clock: MockClock) -> None:

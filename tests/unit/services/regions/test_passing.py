@@ -12,16 +12,20 @@ from trio.testing import MockClock
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import GeoLevel
+from dwd.namespace import region_rows, witnessing
 from dwd.namespace.commands import FileData, SetAttributes, StoreData
 from dwd.namespace.realms import next_realm, shown
+from dwd.namespace.region_commands import Acked
 from dwd.namespace.strays import to_keep
 from dwd.services.regions import region_pulling
+from dwd.services.regions.inheriting import Heir
 from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_mending import RegionMender
-from tests.unit.namespace.sites import enter, found, ship
+from tests.unit.namespace.sites import cursor, enter, found, ship
 from tests.unit.namespace.volume import DIRECTORY
 from tests.unit.services.regions.groups import regions_of
-from tests.unit.services.regions.region_world import Region, World, pulling, running
+from tests.unit.services.regions.region_world import Region, TrioClock, World, pulling, running
 
 _DOCUMENT: Final = Path(__file__).parents[4] / "docs/OPERATIONS.md"
 _WRITES: Final = {  # the file, and the offset
@@ -84,6 +88,49 @@ async def test_line(write: str, itself: str, others: str, shown_then: str, autoj
         world.lost.clear()
         await RegionMender(other.way(home.site.region)).mend()
         assert other.site.read(files[name], offset, 3) == {"missing": b"NEW", "as before": b"old"}[shown_then]
+
+
+@pytest.mark.parametrize(("write", "others"), [line[::2] for line in lines()])
+async def test_a_line_holds_after_a_start(write: str, others: str, autojump_clock: MockClock) -> None:
+    """The outbox says what holds others up."""
+    async with _one_is_lost(fails_over=False) as (world, files):
+        home, (name, offset) = next(iter(world.regions.values())), _WRITES[write]
+        home.site.write(files[name], offset, b"NEW")
+        home.levels = Levels(home.site.state, TrioClock())
+        assert await home.make(b"named") == (others == "go on")
+
+
+async def test_more_writes_than_one_answer_has_are_passed(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    """What counted stands behind them."""
+    monkeypatch.setattr(witnessing, "_HANDED_MAX", 2)
+    async with _one_is_lost() as (world, files):
+        home, other, _ = world.regions.values()
+        for offset in range(5):
+            assert await _write(home, files[b"near"], offset, b"N")
+        assert await home.make(b"named")
+        world.lost = {home.site.region}
+        await trio.sleep(60)
+        assert other.holds
+        assert other.site.find(b"named") is not None
+
+
+async def test_bytes_are_not_acknowledged_in_a_later_epoch(autojump_clock: MockClock) -> None:
+    """The other has voted, passed them by, and lost: its word that it has the command does not say that it has them."""
+    async with _one_is_lost(fails_over=False) as (world, files), trio.open_nursery() as nursery:
+        home, other, witness = world.regions.values()
+
+        async def pass_them() -> None:
+            await trio.sleep(1)
+            assert await home.make(b"named")
+            world.lost = {home.site.region}
+            await Heir(other.metadata, other.calls, home.site.region).inherit([witness.site.region], passing=True)
+            region_rows.put_realm(home.site.state, replace(home.realm, epoch=3))
+            await home.metadata.perform(Acked(other.site.region, cursor(other.site, home.site)))
+
+        nursery.start_soon(pass_them)
+        assert not await _write(home, files[b"far"], 3, b"NEW")
 
 
 async def test_a_last_write_is_not_inherited(autojump_clock: MockClock) -> None:

@@ -26,7 +26,7 @@ from dwd.services.files.reading import FileReader
 from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions import stray_keeping
 from dwd.services.regions.region_comparing import Comparing
-from dwd.services.regions.region_pulling import Compared, Progress, Way
+from dwd.services.regions.region_pulling import Compared, Progress, RegionPuller, Way
 from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.services.regions.region_telling import Telling
 from dwd.services.regions.stray_keeping import StrayKeeping
@@ -304,6 +304,21 @@ async def test_it_is_compared_each_hour(autojump_clock: MockClock) -> None:
     for seconds, comparisons in ((3500, 1), (200, 2)):
         await pair.run(seconds)
         assert pair.asked.count(BeginComparing()) == comparisons
+
+
+async def test_it_is_compared_after_a_link_has_failed(autojump_clock: MockClock) -> None:
+    """When that is there again, and not before."""
+    home, away, _ = divergence.two_alike()
+    pair, world = _Pair(home.state, away.state), World()
+    world.add(home)
+    way = attrs.evolve(world.add(away).way(home.region), progress=pair.progress)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(RegionPuller(way).run)
+        for lost, comparisons in ((set(), 1), ({home.region}, 1), (set(), 2)):
+            world.lost = lost
+            await pair.run(100)
+            assert pair.asked.count(BeginComparing()) == comparisons
+        nursery.cancel_scope.cancel()
 
 
 async def test_comparisons_rest_though_the_link_comes_and_goes(autojump_clock: MockClock) -> None:
