@@ -16,6 +16,7 @@ from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.codec.memory import Buffer, joined
 from dwd.gateways.attending import attend
 from dwd.gateways.channel import Channel
+from dwd.gateways.in_hand import InHand
 from dwd.gateways.mount_leases import Barred, Foreseen, granted, in_the_way, standing
 from dwd.gateways.mount_queries import answer_to, brings, changed, changes, check_room, level_of
 from dwd.gateways.mount_services import MountServices
@@ -25,8 +26,7 @@ from dwd.gateways.strong_queries import Answer, StrongQueries
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
-from dwd.model.limits import CONNECTIONS_MAX, FLIGHTS_MAX, FRAME_PAYLOAD_BYTES_MAX
-from dwd.model.units import MIB
+from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.namespace.commands import Link, MakeNode, SetXattr, StoreData
 from dwd.namespace.lease_commands import TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
@@ -40,10 +40,6 @@ from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
 
 _HELLO_S_MAX: Final = 10.0  # a connection that says nothing must not keep a place of CONNECTIONS_MAX
-# What one connection may have in hand; at each of these, reading stops until there is less.
-_SLOW_MAX: Final = 32  # requests that wait for disks, or until the state is known to be fresh
-_HELD_BYTES_MAX: Final = (FLIGHTS_MAX + 2) * FRAME_PAYLOAD_BYTES_MAX  # that they bring or will bring
-_OUTBOX_BYTES_MAX: Final = 4 * MIB  # replies that are not sent yet
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
 _NOT_AT_HOME: Final = Refused(errno.EROFS)
 _Query: TypeAlias = tuple[Frame, wire.Request]
@@ -63,7 +59,8 @@ class MountConnection:
 
     def __init__(self, stream: trio.SocketStream, services: MountServices, place: Place) -> None:
         self._pid = services.pid_of(stream)
-        self._channel = Channel(stream, self._ease)
+        self._hand: InHand = InHand(lambda: self._channel.waiting_bytes)
+        self._channel = Channel(stream, self._hand.ease)
         self._services = services
         self._place = place  # held from the greeting to the end: a mount is never asked to make room
         self._mount: Mount | None = None
@@ -72,12 +69,11 @@ class MountConnection:
         self._changes = False  # this turn has brought something for the log
         self._submitted = False  # and that is not applied yet
         self._foreseen = Foreseen()
-        self._barred = Barred(services, is_full=lambda: self._is_full, is_over=lambda: self._nursery is None)
-        self._slow = 0
-        self._held_bytes = 0
-        self._eased = trio.Event()  # replaced each time that less is in hand
+        self._barred = Barred(services, is_full=self._hand.is_full, is_over=lambda: self._nursery is None)
         self._stale: dict[ReadLevel, list[_Query]] = {}  # queries of this turn that the state is too old for
-        self._strong = StrongQueries(services.strong, services.recent, self._answer, self._refuse, self._until_room)
+        self._strong = StrongQueries(
+            services.strong, services.recent, self._answer, self._refuse, self._hand.until_room
+        )
         self._nursery: trio.Nursery | None = None
         self._traces = RequestTraces(services.tracing, lambda: self._mount.session if self._mount else b"")
 
@@ -132,7 +128,7 @@ class MountConnection:
         sound = True
         self._begin_turn()
         for frame in frames:
-            if self._is_full:
+            if self._hand.is_full():
                 await self._end_turn()
                 self._begin_turn()
             sound = self._take(frame)
@@ -156,26 +152,10 @@ class MountConnection:
         self._submitted = False
         self._in_turn = False
         self._flush()
-        await self._until_room()
+        await self._hand.until_room()
         brought, self._changes = self._changes, False
         if brought and metadata.is_behind:
             await metadata.catch_up()  # who only reads need not wait for that
-
-    @property
-    def _is_full(self) -> bool:
-        return (
-            self._slow >= _SLOW_MAX
-            or self._held_bytes >= _HELD_BYTES_MAX
-            or self._channel.waiting_bytes >= _OUTBOX_BYTES_MAX
-        )
-
-    async def _until_room(self) -> None:
-        while self._is_full:
-            await self._eased.wait()
-
-    def _ease(self) -> None:
-        eased, self._eased = self._eased, trio.Event()
-        eased.set()
 
     def _take(self, frame: Frame) -> bool:
         """Answer a request or start what answers it; False ends the connection."""
@@ -213,8 +193,7 @@ class MountConnection:
                 self._dispatch(frame, request, mount)
             else:
                 self._stale.setdefault(level, []).append((frame, request))
-                self._slow += 1
-                self._held_bytes += brings(request)
+                self._hand.take(brings(request))
         except DwError as failure:
             self._refuse(frame.correlation, failure)
         finally:
@@ -259,9 +238,8 @@ class MountConnection:
 
     def _end_waiting(self, waiting: "list[_Query]") -> None:
         """They are in hand no more; those that go on to wait for disks are counted anew."""
-        self._slow -= len(waiting)
-        self._held_bytes -= sum(brings(request) for _, request in waiting)
-        self._ease()
+        for _, request in waiting:
+            self._hand.give(brings(request))
 
     def _end_answers(self, *, in_turn: bool) -> None:
         self._in_turn = in_turn
@@ -401,11 +379,10 @@ class MountConnection:
         """Answer once everything so far would survive a power cut."""
 
         def durable() -> None:
-            self._slow -= 1
-            self._ease()
+            self._hand.give()
             self._answer(correlation, reply)
 
-        self._slow += 1
+        self._hand.take()
         self._services.metadata.when_durable(durable)
 
     def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:
@@ -419,12 +396,9 @@ class MountConnection:
             except DwError as failure:
                 self._refuse(frame.correlation, failure)
             finally:
-                self._slow -= 1
-                self._held_bytes -= held_bytes
-                self._ease()
+                self._hand.give(held_bytes)
 
-        self._slow += 1
-        self._held_bytes += held_bytes
+        self._hand.take(held_bytes)
         if self._nursery is not None:
             self._nursery.start_soon(answer)
 

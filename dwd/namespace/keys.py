@@ -58,6 +58,11 @@ def entry(parent: InodeNumber, hashed: int, name: bytes) -> bytes:
     return _pair(b"D", parent, hashed) + name
 
 
+def named(parent: InodeNumber, name: bytes, seed: int) -> bytes:
+    """The entry() of a name."""
+    return entry(parent, name_hash(name, seed), name)
+
+
 def entries_from(parent: InodeNumber, hashed: int) -> bytes:
     """The least key of a directory's entries whose hash is not below `hashed`."""
     return _pair(b"D", parent, hashed)
@@ -96,6 +101,11 @@ def extent_offset(key: bytes) -> int:
 def inline(number: InodeNumber) -> bytes:
     """Table B: files with inline bytes, for the mover."""
     return _number(b"B", number)
+
+
+def missing(number: InodeNumber) -> bytes:
+    """Table b: files of which bytes are missing in this region."""
+    return _number(b"b", number)
 
 
 def segment(number: SegmentId) -> bytes:

@@ -5,6 +5,7 @@ Every record that is put carries the index of the command that puts it (D3).
 
 import errno
 from collections.abc import Iterator
+from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -61,7 +62,7 @@ class State:
         self.known_realms: dict[RealmId, RealmRecord] | None = None  # derived from table H: see region_rows.py
         self.known_leases: LeaseTable | None = None  # derived from table s: see leases.py
         self.undo: Undo | None = None  # what the command in hand changes, while it may be taken back: merging.py
-        self._keyed: tuple[object, bytes] = (None, b"")  # the key of an entry that was made last
+        self._entry_key = lru_cache(1)(keys.named)  # a name is looked for, and then it is put or removed
         self.volume = self._read_volume()
 
     def _read_volume(self) -> VolumeRecord:
@@ -143,7 +144,7 @@ class State:
         """Where a name leads, or None."""
         if self.undo is not None:
             self.undo.names.add((parent, name))
-        raw = self.store.get(self._entry_key(parent, name))
+        raw = self.store.get(self._entry_key(parent, name, self.volume.seed))
         return None if raw is None else records.ENTRY.decode(raw)
 
     def entry(self, parent: InodeNumber, name: bytes) -> EntryRecord:
@@ -159,25 +160,18 @@ class State:
         if self.undo is not None:
             self._forget_name(parent, name)
             self.put(keys.name(inode.number, parent, name), records.NAME.encode(NameRecord(self.index)))
-        self.put(self._entry_key(parent, name), records.ENTRY.encode(record))
+        self.put(self._entry_key(parent, name, self.volume.seed), records.ENTRY.encode(record))
 
     def delete_entry(self, parent: InodeNumber, name: bytes) -> None:
         """Remove a name."""
         if self.undo is not None:
             self._forget_name(parent, name)
-        self.delete(self._entry_key(parent, name))
+        self.delete(self._entry_key(parent, name, self.volume.seed))
 
     def _forget_name(self, parent: InodeNumber, name: bytes) -> None:
         there = self.find_entry(parent, name)
         if there is not None:
             self.delete(keys.name(there.number, parent, name))
-
-    def _entry_key(self, parent: InodeNumber, name: bytes) -> bytes:
-        """A name is looked for, and then it is put or removed."""
-        place = (parent, name, self.volume.seed)
-        if place != self._keyed[0]:
-            self._keyed = (place, keys.entry(parent, keys.name_hash(name, place[2]), name))
-        return self._keyed[1]
 
     # Extended attributes
 

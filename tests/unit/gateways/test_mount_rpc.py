@@ -12,7 +12,6 @@ import trio.testing
 
 from dwd.adapters.wall_clock import BootClock, SystemClock
 from dwd.codec.frame import Frame, FrameReader, encode_header
-from dwd.gateways import mount_rpc
 from dwd.gateways.mount_rpc import MountConnection
 from dwd.gateways.mount_services import MountServices
 from dwd.gateways.places import Place, Places
@@ -207,7 +206,7 @@ async def test_queries_that_wait_for_freshness_are_within_the_bounds(
     monkeypatch: pytest.MonkeyPatch, held_max: int, most: int
 ) -> None:
     """However many came in one read of the socket, so many wait, and so many go on to the disks; all are answered."""
-    monkeypatch.setattr(mount_rpc, "_HELD_BYTES_MAX", held_max)
+    monkeypatch.setattr("dwd.gateways.in_hand._HELD_BYTES_MAX", held_max)
     services = Services()
     with trio.fail_after(_S_MAX):
         async with trio.open_nursery() as nursery, await _greet(services, nursery) as mount:
