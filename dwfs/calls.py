@@ -152,6 +152,11 @@ class Calls:
         _tell(call)
         return True
 
+    def question(self, correlation: int) -> Request | None:
+        """What was asked under a number; None: nobody waits for it any more."""
+        call = self._calls.get(correlation)
+        return None if call is None else call.request
+
     def unanswered(self) -> list[Call]:
         """All, in the order in which they were sent."""
         return list(self._calls.values())

@@ -27,22 +27,26 @@ from dwd.namespace.outcomes import Done
 from dwd.wire.messages import (
     Changed,
     Granted,
+    Lasting,
     LeasesRecalled,
     Logged,
     Mutate,
     Mutation,
     News,
     Orphaned,
+    Push,
     Read,
     Recall,
     Reply,
     Request,
+    Stirred,
     Store,
     Stored,
     Welcome,
     decode_answer,
 )
 from dwfs.answers import expect
+from dwfs.cache.lasting import LastingAnswers
 from dwfs.cache.spinning import SpinPolicy
 from dwfs.calls import Call, Calls
 from dwfs.connecting import ClientOptions, Connection, Connector, Greeting
@@ -54,6 +58,7 @@ from dwfs.tracing import KEPT, TRACER
 from dwfs.watch import Watch
 
 _EXPIRY_PERIOD_S: Final = 0.25
+_PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, Stirred)
 
 NamespaceOperation: TypeAlias = Mutation
 Early: TypeAlias = Callable[[], None] | None  # called if the daemon says Logged of a store; it must not wait
@@ -94,6 +99,7 @@ class Client:
         self._observer = observer
         self._watch = watch
         self._answers = SpinPolicy()
+        self._lasting = LastingAnswers()
         self.silence = Silence(options.timeout)  # of the daemon
         self._calls = Calls(self.silence)
         self._connector = Connector(options, self._greeting)
@@ -148,7 +154,14 @@ class Client:
             Interrupted: who waits for it has a signal.
             DaemonFault: the daemon failed.
         """
+        lasting = self._lasting.recall(request)
+        if lasting is not None and self._is_up_to_date():
+            return lasting
         return (await self._perform(request, payload, patient=patient)).result()
+
+    def _is_up_to_date(self) -> bool:
+        """Whether the daemon has answered all, and has said nothing since; one that has ended has said that."""
+        return self._line is not None and not len(self._calls) and not self._watch.look().daemon
 
     async def read(self, number: InodeNumber, offset: int, length: int) -> memoryview:
         """Ask for bytes of a file; fewer only at its end. Raises as call()."""
@@ -298,6 +311,7 @@ class Client:
         """Send again what is unanswered, then deliver answers until the connection is lost."""
         line = _Line(connection.socket, connection.reader, Outbox(connection.socket))
         self._line = line
+        self._lasting.clear()
         self.connections += 1
         self.leaves_whiteouts = connection.welcome.leaves_whiteouts
         self.measure_s = connection.welcome.measure_s
@@ -338,6 +352,7 @@ class Client:
 
     def _receive_ready(self, line: _Line) -> bool:
         """Take in what is there; False at the end of the stream. Raises BadRequest, OSError."""
+        frames = size = 0
         while True:
             space = line.reader.space()
             count = line.socket.recv_into(space)
@@ -345,20 +360,28 @@ class Client:
                 return False
             for frame in line.reader.received(count):
                 self._deliver(frame)
+                frames += 1
+            size += count
+            self._lasting.found_waiting(frames, size)
             if count < len(space):
                 return True
 
     def _deliver(self, frame: Frame) -> None:
         answer = decode_answer(frame.body)
-        if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled):
-            self._observer.pushed(answer)
-            return
-        if isinstance(answer, Logged):
-            self._calls.logged(answer.request)
-            return
-        payload = memoryview(frame.payload)[: frame.payload_length]
-        if not self._calls.answer(frame.correlation, answer, payload):
+        if type(answer) is Lasting:
+            answer = self._lasting.keep(self._calls.question(frame.correlation), answer)
+        if isinstance(answer, _PUSHES):
+            self._pushed(answer)
+        elif not self._calls.answer(frame.correlation, answer, memoryview(frame.payload)[: frame.payload_length]):
             self._observer.abandoned()
+
+    def _pushed(self, push: Push) -> None:
+        if isinstance(push, Stirred):
+            self._lasting.clear()
+        elif isinstance(push, Logged):
+            self._calls.logged(push.request)
+        else:
+            self._observer.pushed(push)
 
     async def _expire(self) -> None:
         """Wake calls whose time is up: one look at all of them costs less than a timer for each."""

@@ -141,6 +141,7 @@ class Connector:
             greeting.holding,
             takes_grants=True,
             takes_logged=True,
+            takes_lasting=True,
         )
         body = encode_message(hello)
         reader = FrameReader()

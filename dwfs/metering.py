@@ -11,9 +11,9 @@ import random
 from bisect import bisect_left
 from typing import Final
 
-from dwd.wire.messages import OperationTimes
 from dwd.wire.metric import SECONDS_BOUNDS
 from dwd.wire.metrics_mount import OPERATIONS
+from dwd.wire.mount_figures import OperationTimes
 from dwfs.lately import LATELY
 from dwfs.tracing import TRACER
 

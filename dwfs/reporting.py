@@ -14,7 +14,8 @@ import trio
 
 from dwd.model.errors import DwError
 from dwd.wire.checks import SPANS_MAX
-from dwd.wire.messages import Measured, MountFigures, Spans
+from dwd.wire.messages import Measured, Spans
+from dwd.wire.mount_figures import MountFigures
 from dwfs.cache.dirty import Dirty
 from dwfs.client import Client
 from dwfs.metering import BLOCKS, DISK, INODES, METERS, Traffic

@@ -10,7 +10,7 @@ import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
-from dwd.wire.messages import MountFigures, OperationTimes
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 
 SLOW_S: Final = 0.005  # an operation, or a wait in it; what is quicker is in the histograms only
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.0, le=1e12)]  # a stranger's mount could say nan, or inf

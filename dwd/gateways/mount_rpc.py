@@ -90,6 +90,7 @@ class MountConnection:
             self._nursery = None
             if self._mount is not None:
                 self._services.mounts.disconnected(self._mount, self)
+            self._services.mounts.lasting.forget(self.push)
             self._channel.close()
 
     def push(self, message: wire.Push) -> None:
@@ -284,7 +285,14 @@ class MountConnection:
             case wire.Hello():
                 raise BadRequest("a second Hello")
             case _:
-                self._answer(correlation, answer_to(services, request))
+                self._answer(correlation, self._lasting(answer_to(services, request), mount))
+
+    def _lasting(self, answer: Answer, mount: Mount) -> Answer:
+        mounts = self._services.mounts
+        if type(answer) is not wire.Found or not mounts.lets_last(mount):
+            return answer
+        mounts.lasting.give(self.push)
+        return wire.Lasting(answer.inode)
 
     async def _hello(self, hello: wire.Hello) -> wire.Reply:
         check_request(hello)

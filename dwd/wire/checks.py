@@ -44,7 +44,6 @@ from dwd.wire.messages import (
     ListXattrs,
     Lookup,
     Measured,
-    MountFigures,
     Mutate,
     Mutation,
     Read,
@@ -54,6 +53,7 @@ from dwd.wire.messages import (
     Store,
 )
 from dwd.wire.metric import SECONDS_BOUNDS
+from dwd.wire.mount_figures import MountFigures
 
 _SESSION_BYTES: Final = 16
 _OPERATIONS_MAX: Final = 64  # a newer mount may count more of them than we know

@@ -31,6 +31,7 @@ from dwd.namespace.lease_commands import ReturnLeases, TakeLease
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import Listed, ListedRow
 from dwd.namespace.whiteouts import LeaveWhiteout
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 
 PROTOCOL_VERSION = 1
 
@@ -60,6 +61,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     holding: tuple[InodeNumber, ...]  # orphans that it still holds
     takes_grants: bool = False  # it knows Granted
     takes_logged: bool = False  # it knows Logged
+    takes_lasting: bool = False  # it knows Lasting and Stirred
 
 
 class Lookup(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -157,33 +159,6 @@ class Goodbye(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """The answer to Recall: nothing is cached or unsent any more -> Done."""
-
-
-class OperationTimes(msgspec.Struct, frozen=True, array_like=True):
-    """How long one kind of request of the kernel took, since the mount began: how many fell into each bucket."""
-
-    operation: str  # one of dwd.wire.metrics_mount.OPERATIONS
-    counts: tuple[int, ...]  # by dwd.wire.metric.SECONDS_BOUNDS, and what took longer
-    seconds: float  # all of them
-    failed: int
-
-
-class MountFigures(msgspec.Struct, frozen=True, array_like=True):
-    """What else a mount knows of itself. Fields are only ever added."""
-
-    read_bytes: int = 0
-    written_bytes: int = 0
-    dirty_bytes: int = 0
-    waiting_calls: int = 0
-    connections: int = 0
-    cpu_s: float = 0.0
-    resident_bytes: int = 0
-    inode_hits: int = 0  # looked for among the inodes that it remembers, and found
-    inode_misses: int = 0
-    block_hits: int = 0  # the same of blocks of files
-    block_misses: int = 0
-    disk_hits: int = 0  # the same of reads in its disk cache
-    disk_misses: int = 0
 
 
 class Measured(msgspec.Struct, frozen=True, array_like=True, tag=15):
@@ -352,7 +327,13 @@ class Standing(msgspec.Struct, frozen=True, array_like=True, tag=44):
     recalled: tuple[LeaseId, ...]
 
 
-_OfQueries: TypeAlias = Found | Entries | Value | Names | Bytes | Space | Standing
+class Lasting(msgspec.Struct, frozen=True, array_like=True, tag=45):
+    """As Found; and the daemon would say the same again until it says Stirred."""
+
+    inode: Inode | None
+
+
+_OfQueries: TypeAlias = Found | Lasting | Entries | Value | Names | Bytes | Space | Standing
 Reply: TypeAlias = Welcome | _OfQueries | Changed | Stored | Leased | Acknowledged | Failed
 
 
@@ -382,8 +363,12 @@ class Logged(msgspec.Struct, frozen=True, array_like=True, tag=68):
     request: RequestNumber
 
 
+class Stirred(msgspec.Struct, frozen=True, array_like=True, tag=69):
+    """What was Lasting is over."""
+
+
 News: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled  # what is about no call
-Push: TypeAlias = News | Logged
+Push: TypeAlias = News | Logged | Stirred
 
 _encoder = msgspec.msgpack.Encoder()
 _request_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)

@@ -40,6 +40,7 @@ from dwd.wire.messages import (
     Release,
     Reply,
     Request,
+    Stirred,
     Store,
     Stored,
     Welcome,
@@ -199,7 +200,7 @@ class MountClient:
             raise ConnectionError("the daemon hung up")
         for received in self._reader.received(count):
             answer = decode_answer(received.body)
-            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled | Logged):
+            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled | Logged | Stirred):
                 self.pushes.append(answer)
             else:
                 payload = bytes(memoryview(received.payload)[: received.payload_length])

@@ -13,8 +13,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from dwd.wire.messages import Measured, MountFigures, OperationTimes
+from dwd.wire.messages import Measured
 from dwd.wire.metric import SECONDS_BOUNDS
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
 

@@ -107,6 +107,9 @@ class Mount(Process):
     def set_daemon(self, _: int | None) -> None:
         pass
 
+    def look(self) -> Ready:
+        return NOTHING if self.ends[-1].is_empty else Ready(kernel=False, daemon=True)
+
     def wait(self, _: object) -> Ready:
         return Ready(kernel=False, daemon=True) if self.ends[-1].is_readable else NOTHING
 

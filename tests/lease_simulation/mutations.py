@@ -30,6 +30,14 @@ ALL: Final = (
         "and (to_write or lease.writes)", "and lease.writes",
     ),
     one(
+        "answers last beyond a change", _SEEN, "dwd/services/files/watching.py",
+        "self.mounts.lasting.end()", "pass",
+    ),
+    one(
+        "an answer is taken to last while the daemon's word is unread", _SEEN, "dwfs/client.py",
+        " and not self._watch.look().daemon", "",
+    ),
+    one(
         "a query does not wait for a write lease", _SEEN, "dwd/gateways/mount_leases.py",
         "if not leases.table(state).has_other_writers(session):", "if True:",
     ),

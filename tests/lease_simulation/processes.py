@@ -204,6 +204,11 @@ class End:
     def is_readable(self) -> bool:
         return bool(self._coming) and self._coming[0][0] <= trio.current_time()
 
+    @property
+    def is_empty(self) -> bool:
+        """What is sent on a real one is there at once, however late it is read."""
+        return not self._coming
+
     def recv_into(self, space: memoryview) -> int:
         if not self.is_readable:
             raise BlockingIOError

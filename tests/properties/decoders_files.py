@@ -15,7 +15,7 @@ from dwd.model import errors
 from dwd.model.ids import VolumeId
 from dwd.model.units import KIB, MIB
 from dwd.namespace import merge_rows, outbox, records, witnessing
-from dwd.wire.messages import MountFigures, OperationTimes
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 from dwfs import foreground, slowness
 from dwfs.activity import activity_between, lines_of
 from dwfs.judging import Evidence, judge

@@ -14,8 +14,9 @@ from dwd.model.ids import SessionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.wire import metrics_mount as m
-from dwd.wire.messages import Measured, MountFigures, OperationTimes
+from dwd.wire.messages import Measured
 from dwd.wire.metric import OTHER, SECONDS_BOUNDS, Distribution, LabelValues, Metric, Reading, Value
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 
 _NOTHING = MountFigures()
 _LOOKUPS: Final[Mapping[str, LabelValues]] = {

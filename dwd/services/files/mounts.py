@@ -28,6 +28,7 @@ from dwd.namespace.commands import CloseSession, OpenSession
 from dwd.namespace.sessions import WITH_LEASES, all_nodes_are, find_session
 from dwd.namespace.state import State
 from dwd.services.consensus.part import ALONE, Part
+from dwd.services.files.lasting import LastingAnswers
 from dwd.services.files.mount_measures import MountMeasures
 from dwd.services.files.orphans import Orphanage
 from dwd.services.files.recalling import Recalling
@@ -67,6 +68,7 @@ class Mount:
     exclusive: bool = False
     takes_grants: bool = False
     takes_logged: bool = False
+    takes_lasting: bool = False
     has_hung_up: bool = False  # on this process, and has not come back
     away_since: float = 0.0
     awaited_until: float = -math.inf  # it may still bring what it has answered before this daemon began
@@ -91,6 +93,7 @@ class Mounts:
         self._part = part
         self._recalls = 0  # of the lease on the volume, since the start
         self.recalling = Recalling(metadata, self)
+        self.lasting = LastingAnswers()
         self._is_shared = False  # for good: other nodes may have mounts
         self._volume = volume
         self._metadata = metadata
@@ -152,6 +155,11 @@ class Mounts:
         if session in self._mounts and self._mounts[session].takes_logged:
             self.tell(session, Logged(request))
 
+    def lets_last(self, mount: Mount) -> bool:
+        """Whether its answers may last: this node hears of every change first. An exclusive mount has no need."""
+        is_ours = self._part.is_alone() and not (self._is_shared or self._metadata.state.volume.region)
+        return is_ours and mount.takes_lasting and not mount.exclusive
+
     def has_hung_up(self, session: SessionId) -> bool:
         """Whether a mount was connected to this process, and is not."""
         return session in self._mounts and self._mounts[session].has_hung_up
@@ -192,6 +200,7 @@ class Mounts:
             mount.exclusive = self._may_be_exclusive and not others_here and self._is_unhindered(mount)
             mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
             mount.takes_grants, mount.takes_logged = hello.takes_grants, hello.takes_logged
+            mount.takes_lasting = hello.takes_lasting
             return mount, self._welcome(mount)
 
     @property
@@ -214,6 +223,7 @@ class Mounts:
     async def share(self) -> None:
         """Another node or region is about to join: no mount is exclusive any more, and the one that was is recalled."""
         self._is_shared = True
+        self.lasting.end()
         await self._recall_all()
 
     async def _recall_all(self) -> None:

@@ -35,6 +35,7 @@ class Watching:
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """Tell them."""
+        self.mounts.lasting.end()
         if not isinstance(outcome, Done):
             return
         if outcome.orphans:

@@ -3,7 +3,7 @@
 import msgspec
 
 from dwd.model.units import MIB
-from dwd.wire.messages import MountFigures, OperationTimes
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 from dwfs.activity import activity_between, lines_of
 from dwfs.judging import Evidence, judge
 from dwfs.slowness import Requester

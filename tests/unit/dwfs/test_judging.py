@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from dwd.model.units import MIB
-from dwd.wire.messages import MountFigures
+from dwd.wire.mount_figures import MountFigures
 from dwd.wire.reports_delays import Delay, Place
 from dwfs.causes import TEXTS, Cause
 from dwfs.judging import Evidence, judge

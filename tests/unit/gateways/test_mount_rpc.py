@@ -24,6 +24,7 @@ from dwd.model.units import MIB
 from dwd.namespace.commands import RemoveXattr
 from dwd.namespace.state import State
 from dwd.ports import RegionCalls
+from dwd.services.files.lasting import LastingAnswers
 from dwd.services.files.mounts import Mount, Mounts
 from dwd.services.files.orphans import Orphanage
 from dwd.services.files.reading import FileReader
@@ -86,6 +87,7 @@ class Services:
     is_given: bool = False
     is_behind: bool = False
     keeps_order: bool = False
+    lasting: LastingAnswers = attrs.Factory(LastingAnswers)
     syncs: NoSyncs = attrs.Factory(NoSyncs)
     caught_up: trio.Event = attrs.Factory(trio.Event)
     changes: int = 0
@@ -134,6 +136,10 @@ class Services:
     def recalling(self) -> "Services":
         """No lease is in the way."""
         return self
+
+    def lets_last(self, _: object) -> bool:
+        """It is one of several."""
+        return False
 
     def pump(self) -> None:
         """Nothing is logged."""

@@ -35,6 +35,7 @@ from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.raft.replication import APPEND_BYTES_MAX
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request, check_store
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 from tests.unit.namespace.volume import Volume
 
 SESSION = SessionId(b"s" * 16)
@@ -291,7 +292,7 @@ def test_largest_requests_fit_in_a_log_entry() -> None:
 def measured(**changed: object) -> wire.Measured:
     """A report of one operation, changed so."""
     told: dict[str, object] = {"operation": "read", "counts": (1,) * 18, "seconds": 1.0, "failed": 0}
-    return wire.Measured((wire.OperationTimes(**(told | changed)),), wire.MountFigures())  # type: ignore[arg-type]
+    return wire.Measured((OperationTimes(**(told | changed)),), MountFigures())  # type: ignore[arg-type]
 
 
 def test_figures_that_nothing_counts() -> None:
@@ -304,9 +305,9 @@ def test_figures_that_nothing_counts() -> None:
         measured(seconds=float("inf")),
         measured(seconds=-1.0),
         measured(failed=-1),
-        wire.Measured(measured().operations * 65, wire.MountFigures()),
-        wire.Measured((), wire.MountFigures(dirty_bytes=-1)),
-        wire.Measured((), wire.MountFigures(cpu_s=float("nan"))),
+        wire.Measured(measured().operations * 65, MountFigures()),
+        wire.Measured((), MountFigures(dirty_bytes=-1)),
+        wire.Measured((), MountFigures(cpu_s=float("nan"))),
     ]
     for request in wrong:
         with pytest.raises(BadRequest):

@@ -22,6 +22,7 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import Listed
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 INODE: Final = Inode(
@@ -49,7 +50,7 @@ REQUESTS: list[wire.Request] = [
 REQUESTS_OF_1_3: Final = len(REQUESTS)
 REQUESTS.append(
     wire.Measured(
-        (wire.OperationTimes("read", (0, 2, 1), 0.5, 1),), wire.MountFigures(1, 2, 3, 4, 5, 0.5, 6, 7, 8, 9, 10, 11, 12)
+        (OperationTimes("read", (0, 2, 1), 0.5, 1),), MountFigures(1, 2, 3, 4, 5, 0.5, 6, 7, 8, 9, 10, 11, 12)
     ),
 )
 SPAN: Final = Span(b"t" * 16, b"s" * 8, b"p" * 8, "read", 2, 1 << 60, (1 << 60) + 5, "unreachable", {"brick": 3})
@@ -100,6 +101,7 @@ ANSWERS.append(wire.Leased(LeaseId(300), (NUMBER,), (INODE,), InodeNumber(20), I
 ANSWERS.append(wire.Standing((LeaseId(300),), (LeaseId(301),)))
 ANSWERS.append(wire.LeasesRecalled((LeaseId(301),)))
 ANSWERS.append(wire.Logged(RequestNumber(6)))
+ANSWERS += [wire.Lasting(INODE), wire.Stirred()]
 
 
 def test_every_message_has_an_example() -> None:
@@ -126,7 +128,16 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/FORMATS.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.13.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.14.txt").read_text().splitlines()
+
+
+def test_what_was_said_before_answers_lasted() -> None:
+    """A mount of then takes none; all else is said as it was."""
+    before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (13, 14))
+    (old,) = set(before) - set(now)
+    hello = wire.decode_request(bytes.fromhex(old.removeprefix("Hello ")))
+    assert isinstance(hello, wire.Hello)
+    assert (hello, hello.takes_lasting) == (REQUESTS[0], False)
 
 
 def test_what_was_said_before_there_were_early_words() -> None:
@@ -177,7 +188,7 @@ def _as_before(message: object) -> object:
         case wire.Welcome():
             return replace(message, lends=False, seed=None, leaves_whiteouts=False, leases=False)
         case wire.Measured():
-            return replace(message, figures=wire.MountFigures(1, 2, 3, 4, 5, 0.5, 6))
+            return replace(message, figures=MountFigures(1, 2, 3, 4, 5, 0.5, 6))
         case _:
             return message
 

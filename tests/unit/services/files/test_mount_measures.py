@@ -4,8 +4,9 @@ from dwd.adapters.wall_clock import SystemClock
 from dwd.model.ids import SessionId
 from dwd.services.files.mount_measures import MountMeasures
 from dwd.wire import metrics_mount as m
-from dwd.wire.messages import Measured, MountFigures, OperationTimes
+from dwd.wire.messages import Measured
 from dwd.wire.metric import OTHER, SECONDS_BOUNDS, Distribution, LabelValues, Metric, Value
+from dwd.wire.mount_figures import MountFigures, OperationTimes
 
 ONE, TWO = SessionId(b"1" * 16), SessionId(b"2" * 16)
 BUCKETS = len(SECONDS_BOUNDS) + 1
