@@ -51,7 +51,7 @@ class Scene:
         folder.adopt(JoinAccepted(TWO, VOLUME, 7, Protection(4, 2), certificate, issuer.ca, key, ()), SETTINGS)
         self.volume, self.others = Volume(), AskedOthers()
         consensus = SimpleNamespace(unreachable=None, on_applied=[], on_replaced=[], leader=ONE)
-        metadata = SimpleNamespace(route=lambda _: None, log=None, recalled=None)
+        metadata = SimpleNamespace(route=lambda _: None, log=None, recalled=None, early=None)
         ours = SimpleNamespace(consensus=consensus, metadata=metadata, state=self.volume.state)
         clock, others = SystemClock(), cast("Others", self.others)
         self.side = PeerSide(folder, VOLUME, clock, cast("Ours", ours), others, OtherRegions())
