@@ -241,10 +241,17 @@ class PeerSide:
             try:
                 request = await trio.to_thread.run_sync(self._folder.renewal_request, self._clock)
                 if request is not None:
+                    await self._until_one_issues()
                     await self._renew_with(request)
             except DwError as failure:
                 _log.warning("the certificate of this node cannot be renewed now: %s", failure)
             await trio.sleep(_RENEWAL_LOOK_S)
+
+    async def _until_one_issues(self) -> None:
+        """A witness asks the leader, and knows none at its start: the next look is an hour away."""
+        if not self._issuer.ca_key:
+            consensus = self._ours.consensus
+            await consensus.standing.until(lambda: consensus.leader not in {NodeId(0), self._node})
 
     async def _renew_now(self) -> None:
         """Whatever time is left: by the authority that signs now. Raises DwError."""

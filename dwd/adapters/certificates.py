@@ -226,9 +226,13 @@ def certified_pem(certificate: bytes) -> Certified:
 
 
 def renewal_due(certificate: bytes, now_ns: int) -> bool:
-    """Whether a third of a certificate's time is left, or less. Raises CorruptIdentity."""
-    ends = _load_certificate(certificate).not_valid_after_utc
-    return ends - _time(now_ns) <= dt.timedelta(days=_RENEW_DAYS)
+    """Whether a third of a certificate's time is left, or less; or a clock that was ahead made it, and nobody takes it.
+
+    Raises:
+        CorruptIdentity: it cannot be read.
+    """
+    found, now = _load_certificate(certificate), _time(now_ns)
+    return now < found.not_valid_before_utc or found.not_valid_after_utc - now <= dt.timedelta(days=_RENEW_DAYS)
 
 
 def belong_together(certificate: bytes, key: bytes) -> bool:
