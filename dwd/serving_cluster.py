@@ -6,6 +6,7 @@ more says so, and passes nothing on.
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final, Protocol
 
 import attrs
@@ -13,7 +14,8 @@ import msgspec
 import trio
 
 from dwd.gateways.admin import Served, ShowProgress, serve_verb
-from dwd.model.errors import NotLeader, Unreachable
+from dwd.model.errors import DwError, NotLeader, Unreachable
+from dwd.model.ids import NodeId
 from dwd.services.cluster.cluster import Cluster
 from dwd.services.cluster.cluster_ports import RaftGroup
 from dwd.services.cluster.node_operations import NodeOperations
@@ -21,7 +23,7 @@ from dwd.services.cluster.rotating import Rotating
 from dwd.services.upkeep.read_leveling import ReadLeveling
 from dwd.serving_regions import Led, RegionVerbs, led, led_regions
 from dwd.wire import verbs_cluster, verbs_regions
-from dwd.wire.admin import Progress, decode_report
+from dwd.wire.admin import Progress, decode_arguments, decode_report
 from dwd.wire.reports import Report
 from dwd.wire.reports_authority import AuthorityReport
 from dwd.wire.reports_cluster import (
@@ -35,6 +37,7 @@ from dwd.wire.reports_cluster import (
 from dwd.wire.verbs_authority import CA_ROTATE, CA_STATUS, AuthorityRotateRequest, AuthorityStatusRequest
 
 _LEAD_S_MAX: Final = 10.0  # to wait for a new leader: 2 s, and several times that where the machine is overloaded
+_REDIALLED_S: Final = 0.3  # a link to a leader that lives comes back, and nothing tells of that
 _SETTLED_S_MAX: Final = 60.0  # of a rotation of the authority: then the answer says that it goes on
 _SETTLED_LOOK_S: Final = 0.3
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -73,7 +76,7 @@ def served_cluster(services: ClusterServices) -> list[Served]:
     async def region_token(request: verbs_regions.RegionTokenRequest, _: ShowProgress) -> TokenReport:
         return await services.regions.regions.create_token(request.listen, request.expires)
 
-    led = {name: passed_on(services, one) for name, one in _leaders(services).items()}
+    led = {name: _passed_on_by_kind(services, one) for name, one in _leaders(services).items()}
     led[CA_ROTATE.name] = _until_settled(led[CA_ROTATE.name], led[CA_STATUS.name])
     return [
         serve_verb(verbs_cluster.TOKEN_CREATE, token_create),
@@ -164,29 +167,67 @@ def _is_settled(report: Report, show: Callable[[Progress], None]) -> bool:
     return not (report.under_way or waits)
 
 
+def _passed_on_by_kind(services: ClusterServices, led: Led) -> Served:
+    """Verbs about nodes are given when nodes fail: they outlast the leader, for each may be asked again."""
+    if not led.verb.name.startswith("node "):
+        return passed_on(services, led)
+
+    async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
+        came_about = partial(_came_about, services.nodes, led, arguments, services.group.leader)
+        return await _through_elections(services, led, arguments, came_about)
+
+    return Served(led.verb, perform)
+
+
+def _came_about(nodes: NodeOperations, led: Led, arguments: msgspec.Raw, leader: NodeId) -> Report | None:
+    """The report of a verb that is done, and has cut off its own answer by that."""
+    if led.verb is verbs_cluster.NODE_TRANSFER:
+        return nodes.transferred(decode_arguments(verbs_cluster.NODE_TRANSFER, arguments).node, leader)
+    if led.verb is verbs_cluster.NODE_REMOVE:
+        return nodes.own_removal(decode_arguments(verbs_cluster.NODE_REMOVE, arguments).node)
+    return None
+
+
 def passed_on(services: ClusterServices, led: Led) -> Served:
     """Nobody leads while the lead is on its way to another node: it is waited for."""
 
     async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
-        deadline, last = trio.current_time() + _LEAD_S_MAX, ""
-        while True:
-            changed = services.group.changed
-            try:
-                return await answered_by_leader(services, led, arguments)
-            except NotLeader as refusal:
-                if trio.current_time() >= deadline:
-                    last = str(refusal)  # it may be that of a leader of an older program, which does not know the verb
-                    break
-            with trio.move_on_at(deadline):
-                await changed.wait()
-        if led.verb.name == verbs_cluster.NODE_LS.name:
-            return await led.perform(arguments)  # what this node knows is all that is known
-        raise NotLeader(
-            f"no node of the cluster has led for {_LEAD_S_MAX:.0f} s, as far as node {services.group.node_id} knows: "
-            f"see `dwd node ls` which nodes are away (the last answer was: {last})"
-        )
+        return await _through_elections(services, led, arguments, None)
 
     return Served(led.verb, perform)
+
+
+async def _through_elections(
+    services: ClusterServices, led: Led, arguments: msgspec.Raw, came_about: Callable[[], Report | None] | None
+) -> Report:
+    """Without `came_about` a leader that cannot be reached is the end: it may have done what it was asked."""
+    deadline = trio.current_time() + _LEAD_S_MAX
+    while True:
+        changed = services.group.changed
+        try:
+            return await answered_by_leader(services, led, arguments)
+        except Unreachable as failure:
+            if came_about is None:
+                raise
+            last: DwError = failure
+        except NotLeader as refusal:
+            last = refusal  # it may be that of a leader of an older program, which does not know the verb
+        is_over = trio.current_time() >= deadline
+        redialled = trio.current_time() + _REDIALLED_S if isinstance(last, Unreachable) else deadline
+        with trio.move_on_at(min(deadline, redialled)):
+            await changed.wait()
+        if came_about is not None and (report := came_about()) is not None:
+            return report
+        if is_over:
+            break
+    if led.verb.name == verbs_cluster.NODE_LS.name:
+        return await led.perform(arguments)  # what this node knows is all that is known
+    if isinstance(last, Unreachable):
+        raise last
+    raise NotLeader(
+        f"no node of the cluster has led for {_LEAD_S_MAX:.0f} s, as far as node {services.group.node_id} knows: "
+        f"see `dwd node ls` which nodes are away (the last answer was: {last})"
+    )
 
 
 async def answered_by_leader(services: ClusterServices, led: Led, arguments: msgspec.Raw) -> Report:

@@ -39,6 +39,9 @@ class Nodes:
             raise QuorumAtRisk("nobody")
         return TransferReport(leader=self.node, name=name, term=1)
 
+    def transferred(self, name: str, before: NodeId) -> None:
+        """Nothing is known but by the answer."""
+
 
 @attrs.define(eq=False)
 class Link:

@@ -3,7 +3,7 @@
 They are looked for each second anyway. But in a rolling restart the next node goes as soon as the last one is back.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, TypeAlias
 
 import trio
@@ -22,6 +22,11 @@ async def seek(bricks: Bricks, numbers: Iterable[BrickId]) -> None:
     async with trio.open_nursery() as nursery:
         for number in numbers:
             nursery.start_soon(bricks.inspect, number)
+
+
+async def confirm(bricks: Bricks, *, but: Collection[BrickId] = ()) -> None:
+    """Look at those that count as here, before something is let go for their sake: the last look may be seconds old."""
+    await seek(bricks, [number for number in bricks.online() if number not in but])
 
 
 class FarSeeker:

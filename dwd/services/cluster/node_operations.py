@@ -4,7 +4,8 @@ Rules: answered by the node that leads. What can be refused is refused before an
 the records, and whoever leads finishes it (membership.py).
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
 from typing import Final
 
 import attrs
@@ -21,11 +22,12 @@ from dwd.namespace.records import BrickRecord, NodeRecord
 from dwd.namespace.state import State
 from dwd.placement.balance import Shortfall, drain_shortfall
 from dwd.placement.losses import Fate
-from dwd.raft.configuration import Configuration
 from dwd.services.bricks.bricks import Bricks
+from dwd.services.bricks.seeking import confirm
 from dwd.services.cluster.cluster_ports import RaftGroup, Reach
 from dwd.services.cluster.membership import Membership, with_standing
-from dwd.services.cluster.membership_plan import SILENCE_S_MAX, find_heir, seen_from
+from dwd.services.cluster.membership_plan import find_heir, seen_from
+from dwd.services.cluster.roll_call import RollCall, deciding, majority
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.record_changing import change_record, put
 from dwd.services.metadata.snapshots import Beat, Snapshots
@@ -43,10 +45,9 @@ from dwd.wire.reports_cluster import (
 )
 
 DRAINED_WITH_NODE: Final = "its node is drained"  # the note of such a brick: undrain takes those back
+_GOES_ON: Final = "it is being taken out of the group; whoever leads finishes that"
 _REMOVAL_S_MAX: Final = 30.0  # then the answer says that it goes on
 _TRANSFER_S_MAX: Final = 10.0
-_SETTLING_S_MAX: Final = 1.0
-_SETTLING_LOOK_S: Final = 0.02
 _STANDINGS: Final[dict[NodeStanding, NodeStandingName]] = {
     NodeStanding.ACTIVE: "active",
     NodeStanding.DRAINING: "draining",
@@ -67,6 +68,19 @@ class NodeOperations:
     bad_shards: Callable[[], BadShards]
     membership: Membership
     wake_mover: Callable[[], None]
+    _one_at_a_time: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+
+    @property
+    def _roll(self) -> RollCall:
+        return RollCall(self.group, self.reach, self.metadata.state)
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Of two changes each may be safe, and both not. Raises NotLeader: the lead moved during the one before."""
+        async with self._one_at_a_time:
+            if not self.group.leads:
+                raise NotLeader(f"node {self.group.node_id} leads no more: ask again")
+            yield
 
     # ---- ls ----
 
@@ -95,7 +109,7 @@ class NodeOperations:
             rack=node.rack,
             standing=_STANDINGS[node.standing],
             role=self._role(node.id),
-            connected=self._answers(node.id) if self.group.leads else self.reach.is_heard(node.id),
+            connected=self._roll.answers(node.id) if self.group.leads else self.reach.is_heard(node.id),
             lag=0 if leading else self.group.lag(node.id),
             bricks=len(self._bricks_of(node)),
             since=node.since // NS_PER_S,
@@ -120,7 +134,11 @@ class NodeOperations:
             UnknownNode: there is none.
             NotSafe: what it holds has no place elsewhere.
         """
-        node = self._node(name)
+        await confirm(self.bricks)
+        async with self._turn():
+            return await self._drain(self._node(name), force=force, dry_run=dry_run)
+
+    async def _drain(self, node: NodeRecord, *, force: bool, dry_run: bool) -> NodeReport:
         own = self._bricks_of(node)
         numbers = {brick.id for brick in own}
         known = candidates(self.bricks, within_reserve=True)
@@ -143,7 +161,10 @@ class NodeOperations:
 
     async def undrain(self, name: str) -> NodeReport:
         """Have a node that drains in service again. Raises UnknownNode, NothingToDo."""
-        node = self._node(name)
+        async with self._turn():
+            return await self._undrain(self._node(name))
+
+    async def _undrain(self, node: NodeRecord) -> NodeReport:
         if node.standing is not NodeStanding.DRAINING:
             raise NothingToDo(f"node {node.name} does not drain: it is {_STANDINGS[node.standing]}")
         await self._stand(node, NodeStanding.ACTIVE)
@@ -183,9 +204,12 @@ class NodeOperations:
             NotSafe: it works, and bytes would be lost with it.
             NotLeader: it led, and does no more: whoever leads now is to be asked.
         """
-        node = self._node(name)
-        await self._let_settle()
-        self._check_quorum_without(node)
+        async with self._turn():
+            return await self._remove(self._node(name), force=force, dry_run=dry_run)
+
+    async def _remove(self, node: NodeRecord, *, force: bool, dry_run: bool) -> NodeReport:
+        await self._roll.call()
+        self._roll.check_quorum_without(node)
         own = self._bricks_of(node)
         numbers = {brick.id for brick in own}
         held, exposed = await self._loss(numbers)
@@ -200,8 +224,15 @@ class NodeOperations:
             await self._wait_removed(node.id)
         now = self.metadata.state.find_node(node.id) or node
         going_on = not dry_run and now.is_present
-        warning = "it is being taken out of the group; whoever leads finishes that" if going_on else ""
+        warning = _GOES_ON if going_on else ""
         return self._report(now, own, dry_run=dry_run, warning=warning, exposed=exposed)
+
+    def own_removal(self, name: str) -> NodeReport | None:
+        """What came of remove(), if this is the node that goes: it is hung up on before the answer."""
+        own = self.metadata.state.find_node(self.group.node_id)
+        if own is None or name not in {own.name, str(own.id)} or own.standing < NodeStanding.LEAVING:
+            return None
+        return self._report(own, self._bricks_of(own), dry_run=False, warning=_GOES_ON if own.is_present else "")
 
     async def _hand_over(self, node: NodeRecord) -> None:
         """A leader does not take itself out. Raises NotLeader, QuorumAtRisk."""
@@ -216,6 +247,7 @@ class NodeOperations:
 
     async def _loss(self, numbers: Collection[BrickId]) -> tuple[Held, Exposed]:
         """What is on these bricks, and what would become of it without them, and all that is missing now."""
+        await confirm(self.bricks, but=numbers)
         gone = {*numbers, *self._absent()}
         bad = self.bad_shards()
 
@@ -230,28 +262,6 @@ class NodeOperations:
         here = self.bricks.online()
         return {record.id for record in self.metadata.state.bricks() if record.id not in here}
 
-    def _check_quorum_without(self, node: NodeRecord) -> None:
-        """Raises QuorumAtRisk."""
-        members = self.group.members
-        if not members.votes(node.id):
-            return
-        rest = [voter for voter in members.voters if voter != node.id]
-        if not any(members.may_lead(voter) for voter in rest):
-            raise QuorumAtRisk(f"node {node.name} is the last that can lead: join another first")
-        if sum(voter in members.witnesses for voter in rest) > len(rest) // 2:
-            raise QuorumAtRisk(f"without node {node.name} most voters would be witnesses: remove one of those first")
-        for voters in _deciding(members):
-            self._check_majority("as it is", voters)
-        self._check_majority(f"without node {node.name}", rest)
-
-    def _check_majority(self, when: str, voters: Sequence[NodeId]) -> None:
-        needed = _majority(voters)
-        if len(self._voting(voters)) < needed:
-            raise QuorumAtRisk(
-                f"{when}, the group has {len(voters)} voters and needs {needed} to decide anything, and "
-                f"{self._missing(voters)}"
-            )
-
     # ---- transfer, ok-to-stop ----
 
     async def transfer(self, name: str) -> TransferReport:
@@ -264,18 +274,25 @@ class NodeOperations:
         group = self.group
         target = self._node(name).id if name else self._heir()
         if target == group.node_id:
-            raise NothingToDo(f"node {self._name(target)} leads already")
+            raise NothingToDo(f"node {self._roll.name(target)} leads already")
         if not group.members.may_lead(target):
-            raise QuorumAtRisk(f"node {self._name(target)} cannot lead: it is a {self._role(target)}")
-        if not self._answers(target):
-            raise QuorumAtRisk(f"node {self._name(target)} cannot be reached")
+            raise QuorumAtRisk(f"node {self._roll.name(target)} cannot lead: it is a {self._role(target)}")
+        if not self._roll.answers(target):
+            raise QuorumAtRisk(f"node {self._roll.name(target)} cannot be reached")
         group.transfer(target)
         with trio.move_on_after(_TRANSFER_S_MAX):
             while group.leader != target:
                 await group.changed.wait()
         if group.leader != target:
-            raise Overloaded(f"node {self._name(target)} did not take the lead within {_TRANSFER_S_MAX:.0f} s")
-        return TransferReport(leader=target, name=self._name(target), term=group.term)
+            raise Overloaded(f"node {self._roll.name(target)} did not take the lead within {_TRANSFER_S_MAX:.0f} s")
+        return TransferReport(leader=target, name=self._roll.name(target), term=group.term)
+
+    def transferred(self, name: str, before: NodeId) -> TransferReport | None:
+        """What came of transfer(), if it has: who passed it on may hear of the new leader before the answer."""
+        leader = self.group.leader
+        if not before or leader in {0, before} or name not in {"", self._roll.name(leader), str(leader)}:
+            return None
+        return TransferReport(leader=leader, name=self._roll.name(leader), term=self.group.term)
 
     def _heir(self) -> NodeId:
         seen = seen_from(self.group, self.reach)
@@ -289,16 +306,8 @@ class NodeOperations:
         """Whether these may be stopped at once. Raises UnknownNode."""
         nodes = [self._node(name) for name in names]
         stopped = {node.id for node in nodes}
-        await self._let_settle()
-        halves = [(half, self._voting(set(half) - stopped)) for half in _deciding(self.group.members)]
-        voters, left = min(halves, key=lambda both: len(both[1]) - _majority(both[0]))
-        needed = _majority(voters)
-        reasons = []
-        if len(left) < needed:
-            count = f"{len(left)} of {len(voters)} voters would be there, and {needed} are needed"
-            reasons.append("; ".join(filter(None, (count, self._missing(set(voters) - stopped)))))
-        elif not any(self.group.members.may_lead(voter) for voter in left):
-            reasons.append("only witnesses would be left: nobody could lead")
+        await self._roll.call()
+        voters, needed, left, reasons = self._roll.without(stopped)
         numbers = {brick.id for node in nodes for brick in self._bricks_of(node)}
         _, exposed = await self._loss(numbers)
         unreadable = exposed.segments(Fate.UNREADABLE)
@@ -307,9 +316,9 @@ class NodeOperations:
         return OkToStopReport(
             ok=not reasons,
             nodes=tuple(sorted(stopped)),
-            voters=len(voters),
+            voters=voters,
             needed=needed,
-            left=len(left),
+            left=left,
             unreadable=unreadable,
             zero_margin=exposed.segments(Fate.ZERO_MARGIN),
             reasons=tuple(reasons),
@@ -317,39 +326,12 @@ class NodeOperations:
 
     def spare_voters(self, lost: Collection[NodeId]) -> int | None:
         """How many more voters may go, without these nodes and those that are not heard; None: none would lack."""
-        halves = _deciding(self.group.members)
+        halves = deciding(self.group.members)
         voters = {voter for half in halves for voter in half}
         left = {one for one in voters.difference(lost) if one == self.group.node_id or self.reach.is_heard(one)}
-        return None if left == voters else min(len(left.intersection(half)) - _majority(half) for half in halves)
+        return None if left == voters else min(len(left.intersection(half)) - majority(half) for half in halves)
 
     # ---- what they share ----
-
-    def _answers(self, node: NodeId) -> bool:
-        """Whether a member answers at this moment: it may hang, and keep its links."""
-        return self.group.silence_s(node) <= SILENCE_S_MAX
-
-    def _voting(self, voters: Collection[NodeId]) -> list[NodeId]:
-        """Those that can be counted on: one that has lost part of its log answers, and has no vote (ADR 12)."""
-        return [voter for voter in voters if self._answers(voter) and self.group.has_caught_up(voter)]
-
-    def _missing(self, voters: Collection[NodeId]) -> str:
-        """Who cannot be counted on, and why."""
-        away = {voter for voter in voters if not self._answers(voter)}
-        behind = set(voters) - away - set(self._voting(voters))
-        return " and ".join(
-            f"{len(nodes)} {why} ({', '.join(map(self._name, sorted(nodes)))})"
-            for nodes, why in ((away, "cannot be reached"), (behind, "may have no vote for lack of the log"))
-            if nodes
-        )
-
-    async def _let_settle(self) -> None:
-        """What an election or a change of voters leaves for a moment is no reason to say no."""
-        group = self.group
-        with trio.move_on_after(_SETTLING_S_MAX):
-            while group.members.is_joint or not all(  # noqa: ASYNC110 - nobody tells how far a follower is
-                group.has_caught_up(voter) for voter in group.members.voters if self.reach.is_heard(voter)
-            ):
-                await trio.sleep(_SETTLING_LOOK_S)
 
     def _node(self, name: str) -> NodeRecord:
         """The node of this name or id. Raises UnknownNode."""
@@ -359,10 +341,6 @@ class NodeOperations:
             known = ", ".join(f"{node.name} ({node.id})" for node in present)
             raise UnknownNode(f"there is no node {name!r}; there are {known or 'none: this volume is on one machine'}")
         return named[0]
-
-    def _name(self, id_: NodeId) -> str:
-        found = self.metadata.state.find_node(id_)
-        return str(id_) if found is None else found.name
 
     def _bricks_of(self, node: NodeRecord) -> list[BrickRecord]:
         every = self.metadata.state.bricks()
@@ -387,15 +365,6 @@ class NodeOperations:
             warning=warning,
             exposed=() if exposed is None else exposed.rows,
         )
-
-
-def _deciding(members: Configuration) -> list[tuple[NodeId, ...]]:
-    """The sets of voters of each of which a majority is needed: two, while voters change."""
-    return [members.voters, members.outgoing] if members.is_joint else [members.voters]
-
-
-def _majority(voters: Collection[NodeId]) -> int:
-    return len(voters) // 2 + 1
 
 
 def _drain_warning(node: NodeRecord, shortfall: Shortfall | None, *, is_last: bool) -> str:

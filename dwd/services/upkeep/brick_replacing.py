@@ -17,6 +17,7 @@ from dwd.model.ids import BrickId
 from dwd.model.topology import Standing
 from dwd.ports import BrickSpace
 from dwd.services.bricks.census import shards_on
+from dwd.services.bricks.seeking import confirm
 from dwd.services.metadata.snapshots import ShowProgress, Snapshots
 from dwd.services.upkeep.brick_checks import LossCost, check_removal, check_replacement, check_room, loss_cost, worst
 from dwd.services.upkeep.brick_operations import check_folder
@@ -155,6 +156,7 @@ class BrickReplacing:
         return self.register.standing(number) == "removed" and any(place.id == number for place in places)
 
     async def _cost(self, number: BrickId) -> LossCost:
+        await confirm(self.register.bricks, but={number})
         absent, bad = self.register.absent(), self.healer.bad_shards()
         return await self.snapshots.ask(lambda state, beat: loss_cost(state, number, absent, bad, beat))
 

@@ -67,8 +67,8 @@ class FakeGroup:
             changed.set()
 
     def silence_s(self, node: NodeId) -> float:
-        """Short, or for ever."""
-        return float("inf") if node in self.away else 0.1
+        """None, or for ever."""
+        return float("inf") if node in self.away else 0.0
 
     def is_heard(self, node: NodeId) -> bool:
         """As Reach."""

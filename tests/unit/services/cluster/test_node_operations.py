@@ -16,7 +16,7 @@ from dwd.model.protection import Protection
 from dwd.model.topology import Domain, Level, Standing
 from dwd.namespace.commands import PutBrick
 from dwd.raft.configuration import Configuration
-from dwd.services.cluster import node_operations
+from dwd.services.cluster import node_operations, roll_call
 from dwd.services.cluster.membership import Membership
 from dwd.services.cluster.node_operations import NodeOperations
 from dwd.services.consensus.consensus import Consensus
@@ -289,7 +289,7 @@ async def test_spare_voters(yard: Yard) -> None:
 
 async def test_a_node_without_a_vote_is_not_counted_on(yard: Yard, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that has lost part of its log answers, and could help to elect nobody."""
-    monkeypatch.setattr(node_operations, "_SETTLING_S_MAX", 0.05)
+    monkeypatch.setattr(roll_call, "_SETTLING_S_MAX", 0.05)
     yard.group.members, yard.group.recovering = Configuration((ONE, TWO, THREE)), {THREE}
     yard.group.members_settled = False  # so the fourth does not come in meanwhile
     report = await yard.nodes.ok_to_stop(["n1"])
@@ -302,7 +302,7 @@ async def test_a_node_without_a_vote_is_not_counted_on(yard: Yard, monkeypatch: 
 
 async def test_both_halves_of_a_change_are_needed(yard: Yard, monkeypatch: pytest.MonkeyPatch) -> None:
     """While voters change, nothing is decided without most of those of before."""
-    monkeypatch.setattr(node_operations, "_SETTLING_S_MAX", 0.05)
+    monkeypatch.setattr(roll_call, "_SETTLING_S_MAX", 0.05)
     yard.group.members, yard.group.members_settled = Configuration((ONE, TWO, THREE, FOUR), (ONE, TWO)), False
     report = await yard.nodes.ok_to_stop(["n2"])
     assert (report.ok, report.voters, report.needed, report.left) == (False, 2, 2, 1)
@@ -333,3 +333,40 @@ async def test_names_and_ids(yard: Yard) -> None:
     yard.plant.do(type(fifth)(fifth.id, "2", *(fifth.address, "r", "z", "k"), fifth.standing, witness=False))
     assert (await yard.nodes.ok_to_stop(["2"])).nodes == (5,)
     assert (await yard.nodes.ok_to_stop(["3", "n4"])).nodes == (3, 4)
+
+
+async def test_a_brick_that_went_since_the_last_look(yard: Yard) -> None:
+    """At rest looks are seconds apart: no yes rests on the last one."""
+    for number in (1, 3, 4):
+        yard.plant.path(number).rename(f"{yard.plant.path(number)}.away")
+    assert (await yard.nodes.ok_to_stop(["n2"])).unreadable
+
+
+async def test_two_removals_at_once(yard: Yard) -> None:
+    """The second is judged by what the first has left: with one of four away either may go, and not both."""
+    yard.group.away = {FOUR}
+    refused: list[str] = []
+
+    async def remove(name: str) -> None:
+        try:
+            await yard.nodes.remove(name, force=True, dry_run=False)
+        except QuorumAtRisk:
+            refused.append(name)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(remove, "n2")
+        nursery.start_soon(remove, "n3")
+    assert len(refused) == 1
+
+
+async def test_what_came_about_without_an_answer(yard: Yard) -> None:
+    """A transfer, if the lead has moved as was asked; a removal, if it is of this node and has begun."""
+    assert yard.nodes.transferred("", ONE) is None
+    yard.group.leader = TWO
+    assert [bool(yard.nodes.transferred(name, ONE)) for name in ("", "n2", "2", "n3")] == [True, True, True, False]
+    assert yard.nodes.own_removal("n1") is None
+    await yard.nodes._stand(yard.nodes._node("n1"), NodeStanding.LEAVING)
+    assert yard.nodes.own_removal("n2") is None
+    report = yard.nodes.own_removal("n1")
+    assert report is not None
+    assert report.standing == "leaving"
