@@ -48,11 +48,10 @@ class ReachFile:
 
     def keep(self, end: WalEnd) -> None:
         """The same; if it was longer, it stays so: several threads sync. Blocks. Raises StoreFailed."""
-        kept, bound = self._kept, self._bound
-        if bound == kept.bound and (not bound or (end.file, end.length) <= (kept.file, kept.length)):
-            return  # as after nearly every sync
         with self._writing:
-            self._put(max(end, self.end))
+            kept, bound = self._kept, self._bound
+            if bound != kept.bound or (bound and (end.file, end.length) > (kept.file, kept.length)):  # nearly never
+                self._put(max(end, self.end))
 
     def _put(self, end: WalEnd) -> None:
         bound = self._bound
