@@ -21,6 +21,7 @@ from dwd.namespace.state import State
 from dwd.placement.holdings import shard_bytes
 from dwd.placement.losses import Fate, fate_at, margin, missing_shards
 from dwd.placement.takers import Takers, WithinRoom
+from dwd.services.bricks.seeking import confirm
 from dwd.services.metadata.snapshots import BEAT_EVERY, Beat, ShowProgress, Snapshots
 from dwd.services.segments.diagnosis import candidates
 from dwd.services.upkeep.brick_register import BrickRegister
@@ -173,6 +174,7 @@ class Questions:
     async def what_if(self, names: Collection[str], limit: int, show: ShowProgress) -> WhatIfReport:
         """What would be without these bricks or nodes, and those that are missing already. Raises UnknownBrick."""
         lost = self._named(names)
+        await confirm(self.register.bricks, but=lost)
         missing_now = {record.id for record in self.register.present()} & self.register.absent()
         gone = lost | self.register.absent()
         inline = self._fate_of_metadata(names)
