@@ -15,7 +15,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.segment import NOWHERE, Extent, Placed, Segment
 from dwd.namespace import keys, records
-from dwd.namespace.commands import FileData, ForgetSegments, Reap, Relocate, StoreData
+from dwd.namespace.commands import FileData, ForgetSegments, Reap, Relocate, Relocation, StoreData
 from dwd.namespace.epochs import check_epoch
 from dwd.namespace.merge_rows import is_unsettled
 from dwd.namespace.outcomes import Done
@@ -228,16 +228,28 @@ def relocate(state: State, op: Relocate) -> Done:
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
     placed: list[Placed] = []
+    filling = {move for move in op.moves if _fills(state, move)}  # now: to put one part changes the rest
     for move in op.moves:
         extent = state.find_extent(move.number, move.offset)
-        if extent is None or extent.changed != move.changed or extent.length != move.length:
+        if move in filling:
+            edit.cut(move.number, move.offset, move.offset + move.length)
+        elif extent is not None and (extent.changed, extent.length) == (move.changed, move.length):
+            edit.drop(move.number, extent, extent.length)
+        else:
             continue
-        edit.drop(move.number, extent, extent.length)
         edit.put(move.number, move.offset, Extent(state.index, move.length, op.segment.id, move.at))
         placed.append(Placed(move.number, move.offset, move.length, move.at))
     _keep_new_segment(state, op.segment, placed)
     edit.finish()
     return Done(value=len(placed))
+
+
+def _fills(state: State, move: Relocation) -> bool:
+    """Whether it brings bytes that are missing, as they were when it was planned; it may be a part of them."""
+    found = state.extent_at(move.number, move.offset)
+    if found is None or not found[1].missing or found[1].changed != move.changed:
+        return False
+    return move.offset + move.length <= found[0] + found[1].length
 
 
 def reap(state: State, op: Reap) -> Done:

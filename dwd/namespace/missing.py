@@ -9,22 +9,32 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypeAlias
 
+import msgspec
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.model.region import NO_REGION, RegionId
+from dwd.model.region import RegionId
 from dwd.model.segment import NOWHERE
 from dwd.namespace import keys, merging, outbox, records, region_rows
 from dwd.namespace.commands import StoreData
 from dwd.namespace.merge_rows import is_unsettled
 from dwd.namespace.queries import extents_within
+from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
 
 SETTLED: Final = LogIndex(0)  # as a moment: files of active-active realms of which all regions have every change
 _LACKING_MAX: Final = 256  # pieces of one segment: each may make two more ranges in the command that is logged
 
 Span: TypeAlias = tuple[int, int]  # (start, length)
+
+
+class Origin(msgspec.Struct, frozen=True, array_like=True):
+    """Whose log a moment is of, where a third region is asked: the home's, or that of the home before."""
+
+    region: RegionId
+    reign: tuple[int, RegionId]  # the realm's epoch and home: in another, the file may have gone another way
+    since: LogIndex  # of that log: from here up to the moment, the bytes that are asked for were the same
 
 
 def files_after(state: State, after: InodeNumber, limit: int) -> list[tuple[InodeNumber, int]]:
@@ -36,6 +46,22 @@ def files_after(state: State, after: InodeNumber, limit: int) -> list[tuple[Inod
 def has_missing(state: State, number: InodeNumber) -> bool:
     """Whether it is such a file."""
     return state.store.get(keys.missing(number)) is not None
+
+
+def changed(state: State, number: InodeNumber) -> LogIndex:
+    """The index of our log since which the same bytes of a file are missing; 0: none are."""
+    raw = state.store.get(keys.missing(number))
+    return LogIndex(0) if raw is None else records.INLINE.decode(raw).changed
+
+
+def realm_of(state: State, number: InodeNumber) -> RealmRecord | None:
+    """Of a file that has a name."""
+    inode = state.find_inode(number)
+    return None if inode is None or not inode.links else region_rows.realms(state).get(inode.realm)
+
+
+def _is_a_moment(state: State, realm: RealmRecord) -> bool:
+    return realm.stray is None and not region_rows.is_copied(state, realm)
 
 
 def is_being_copied(state: State, inode: Inode) -> bool:
@@ -52,10 +78,27 @@ def is_being_copied(state: State, inode: Inode) -> bool:
 # ---- who gives ----
 
 
+def our_moment(state: State, number: InodeNumber, moment: LogIndex, origin: Origin) -> LogIndex | None:
+    """An index of our log, since which unchanged bytes of a file are those of another's moment; None: there is none.
+
+    They have stood here from before that moment until behind `since`: so at some time that the asker's did.
+    """
+    realm, record = realm_of(state, number), region_rows.find_region(state, origin.region)
+    if realm is None or record is None or realm.merges or not _is_a_moment(state, realm):
+        return None
+    is_as_far = (realm.epoch, realm.home) == origin.reign and record.applied >= origin.since
+    return region_rows.moment(record, moment) if is_as_far else None
+
+
+def missing_within(state: State, number: InodeNumber, span: Span) -> list[Span]:
+    """The parts of a range of a file that are missing here."""
+    return [(offset, one.length) for offset, one in extents_within(state, number, span[0], sum(span)) if one.missing]
+
+
 def as_of(state: State, number: InodeNumber, span: Span, moment: LogIndex) -> list[Span]:
     """The parts of a range of a file whose bytes are here, and the same as at an index of our log."""
     inode = state.find_inode(number)
-    if inode is None:
+    if inode is None or (moment == SETTLED and is_being_copied(state, inode)):
         return []
     upto = _same_upto(state, inode, moment)
     parts: list[Span] = []
@@ -99,11 +142,12 @@ def rest(given: Iterable[Span], length: int) -> tuple[Span, ...]:
 def without(data: StoreData, lacking: Sequence[Span]) -> StoreData:
     """A command of whose segment some parts did not come."""
     ordered = sorted(lacking)
-    files = (replace(file, ranges=tuple(_parted(file.ranges, ordered))) for file in data.files)
+    files = (replace(file, ranges=tuple(parted(file.ranges, ordered))) for file in data.files)
     return replace(data, files=tuple(files)) if lacking else data
 
 
-def _parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[Span]) -> Iterator[tuple[int, int, int]]:
+def parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[Span]) -> Iterator[tuple[int, int, int]]:
+    """Ranges of a file in a segment, of which these parts, in order, are NOWHERE."""
     for offset, length, at in ranges:
         position, end = at, at + length
         for index in range(max(0, bisect_left(lacking, (at, 0)) - 1), bisect_left(lacking, (end, 0))):
@@ -118,15 +162,20 @@ def _parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[Span]) -> 
             yield offset + position - at, end - position, position
 
 
-def source(state: State, number: InodeNumber) -> tuple[RegionId, LogIndex]:
-    """Who may have the bytes that are missing of a file, and of which moment they are there; no region: nobody, now."""
-    inode = state.find_inode(number)
-    realm = None if inode is None or not inode.links else region_rows.realms(state).get(inode.realm)
-    if realm is None or realm.stray is not None or region_rows.is_copied(state, realm):
-        return NO_REGION, SETTLED
-    is_home = realm.home == state.volume.region
+def source(state: State, number: InodeNumber, region: RegionId) -> tuple[LogIndex, Origin | None] | None:
+    """Of which moment a region is asked for the bytes that are missing of a file; None: it is not asked, now."""
+    realm = realm_of(state, number)
+    if realm is None or not _is_a_moment(state, realm):
+        return None
     if realm.merges:
-        other = realm.former if is_home else realm.home
-        return NO_REGION if is_unsettled(state, number) else other, SETTLED
+        return None if is_unsettled(state, number) else (SETTLED, None)
+    reign = (realm.epoch, realm.home)
+    if realm.home == state.volume.region:
+        origin = None if region == realm.former else Origin(realm.former, reign, LogIndex(0))
+        return (realm.forked, origin) if realm.former else None
     home = region_rows.find_region(state, realm.home)
-    return (realm.former, realm.forked) if is_home or home is None else (home.id, home.applied)
+    if home is None:
+        return None
+    laid = changed(state, number)
+    since = min((its for its, ours in home.marks if ours >= laid), default=home.applied)
+    return home.applied, None if region == home.id else Origin(home.id, reign, since)

@@ -10,13 +10,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from dwd.model.ids import LogIndex
-from dwd.model.region import GeoLevel
 from dwd.model.segment import NOWHERE
 from dwd.namespace import outbox, region_rows
 from dwd.namespace.commands import FileData, Operation, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.queries import extents_within
-from dwd.namespace.realms import is_leased
+from dwd.namespace.realms import is_promised
 from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.namespace.state import State
 
@@ -49,7 +48,7 @@ def is_passable(state: State, op: StoreData) -> bool:
 def _is_promised(state: State, file: FileData) -> bool:
     """Whether what is acknowledged of a file outlives its home."""
     realm = region_rows.realms(state).get(region_rows.realm_of(state, file.number))
-    return realm is not None and (realm.level >= GeoLevel.QUORUM or is_leased(realm))
+    return realm is not None and is_promised(realm)
 
 
 def _overwrites(state: State, file: FileData) -> bool:

@@ -193,6 +193,11 @@ def is_leased(realm: RealmRecord) -> bool:
     return bool(realm.voters or realm.former_voters)
 
 
+def is_promised(realm: RealmRecord) -> bool:
+    """Whether what is acknowledged in it outlives its home."""
+    return realm.level >= GeoLevel.QUORUM or is_leased(realm)
+
+
 def goes_on(op: PutRealm, known: RealmRecord) -> bool:
     """Whether a home speaks of what it was the home of before, though in a later epoch: nothing has parted."""
     is_same = (op.home, op.former, op.forked) == (known.home, known.former, known.forked)

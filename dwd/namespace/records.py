@@ -294,6 +294,11 @@ class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
         """Whether it was not removed."""
         return self.standing is not RegionStanding.REMOVED
 
+    @property
+    def has_data(self) -> bool:
+        """Whether it is present, and no witness."""
+        return self.is_present and not self.witness
+
 
 class RealmRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table H: a subtree, and which region is its home."""

@@ -53,7 +53,7 @@ def check_region_request(request: RegionRequest) -> None:
             if isinstance(request, ChangeThere):
                 check_operation(request.operation)
         case FetchFiles():
-            _check_numbers((request.length, request.rate, request.moment))
+            _check_numbers((request.length, request.rate, request.moment, request.origin))
             for file in request.files:
                 check_file(file)
         case _:

@@ -20,6 +20,7 @@ from dwd.model.units import KIB
 from dwd.namespace.commands import FileData, Shipped
 from dwd.namespace.comparing import Look, Moment
 from dwd.namespace.merkle import Branch, Span
+from dwd.namespace.missing import Origin
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
 from dwd.namespace.sync_messages import Begun, Portion, Wanted
@@ -95,6 +96,7 @@ class FetchFiles(msgspec.Struct, frozen=True, array_like=True, tag=22):
     length: int
     rate: int = 0
     moment: LogIndex | None = None  # of the other's log (dwd.namespace.missing); None: an older region gets them as now
+    origin: Origin | None = None  # the moment is of a third region's log
 
 
 class CloseRealm(msgspec.Struct, frozen=True, array_like=True, tag=23):
@@ -214,6 +216,7 @@ class SegmentBytes(msgspec.Struct, frozen=True, array_like=True, tag=46):
 
     checksum: int
     lacking: tuple[tuple[int, int], ...] | None = None  # (offset, length) in it that cannot be given; None: not said
+    is_lost: bool = False  # all of that is missing there, too
 
 
 class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):

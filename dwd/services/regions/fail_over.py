@@ -30,6 +30,7 @@ from dwd.namespace.region_commands import Ballot, CastVote, EndVoting, Promise
 from dwd.ports import RegionCalls, SteadyClock
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.inheriting import Heir
+from dwd.services.regions.promised_bytes import may_be_elsewhere
 from dwd.services.regions.region_levels import Levels
 from dwd.services.timing.beats import next_beat
 from dwd.wire.region_messages import AskVote, AskWord, Vote, Word
@@ -180,6 +181,8 @@ class FailOver:
     async def _stand(self, realm: RealmRecord) -> None:
         heir, witnesses = Heir(self._metadata, self._calls, realm.home), self._others(realm)
         has_rest = realm.home != self._me and await heir.inherit(witnesses, passing=False)
+        if await may_be_elsewhere(self._metadata.state, realm):
+            return
         realm = self._realms[realm.id]
         epoch = max(latest(realm)[0], self._later.get(realm.id, 0)) + 1
         asked = ballot(self._metadata.state, realm, epoch)
@@ -193,6 +196,8 @@ class FailOver:
             asked = ballot(self._metadata.state, self._realms[realm.id], epoch)
         if asked is None or not await self._has_most(realm, AskVote(asked, trial=False)):
             return
+        if await may_be_elsewhere(self._metadata.state, realm):
+            return  # more has come from the home meanwhile
         taken = replace(shown(self._realms[realm.id]), home=self._me, epoch=epoch, closed=False)
         await self._metadata.perform(taken)
         _log.warning("this region is the home of realm %d now: most voted so; region %d was it", realm.id, realm.home)

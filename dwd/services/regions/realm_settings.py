@@ -30,6 +30,7 @@ from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm
 from dwd.ports import RegionCalls
 from dwd.services.regions.inheriting import Heir
+from dwd.services.regions.promised_bytes import may_be_elsewhere
 from dwd.services.regions.regions import Regions, told
 from dwd.services.upkeep.questions import volume_path
 from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmClosed
@@ -216,7 +217,8 @@ class RealmSettings:
             NothingToDo: it is already.
             Refusal: another region was named: it is that one which takes over.
             RegionRefused: what is here is a mixture, for a whole sync is under way; or this region is a witness; or
-                the path has no home of its own; or most regions decide, and `force` does not waive that.
+                the path has no home of its own; or most regions decide, or another one may have acknowledged bytes
+                that are missing here, and `force` does not waive that.
             Overloaded: the home goes on, and there is too much that has not come yet.
         """
         if name and self.regions.find(name).id != self.regions.me:
@@ -234,6 +236,11 @@ class RealmSettings:
             raise RegionRefused(
                 "most regions decide who is its home: `dwd geo failover PATH off` there ends that. If most of them are "
                 "lost for good, --force takes it over without them"
+            )
+        if not force and any([await may_be_elsewhere(self.regions.metadata.state, one) for one in wanted]):
+            raise RegionRefused(
+                "bytes that may have been acknowledged have not come here (`dwd fsck` names the files): wait, or promote "
+                "a region that has them. --force takes over without them, and the others may lose theirs"
             )
         warnings = [] if dry_run else [await self._take_over(one) for one in wanted]
         if missing.files_after(self.regions.metadata.state, InodeNumber(0), 1):

@@ -28,7 +28,7 @@ from dwd.model.topology import Standing
 from dwd.model.units import MIB
 from dwd.namespace import merging, missing, outbox, passing, region_rows, witnessing
 from dwd.namespace.awaited_segments import find_dead
-from dwd.namespace.commands import Command, FileData, Shipped, StoreData
+from dwd.namespace.commands import Command, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.promising import latest
@@ -255,7 +255,7 @@ class Feeding:
             return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
         _log.warning("the segment of command %d is gone, and a region gets what is left of it in files", request.index)
         length = 0 if operation.segment is None else operation.segment.length
-        return await self._of_files(operation.files, length, request.index if request.exact else None)
+        return await self._of_files(FetchFiles(operation.files, length, moment=request.index if request.exact else None))
 
     async def _bytes(self, operation: StoreData) -> Buffer | None:
         """None: its segment is gone for good."""
@@ -283,28 +283,35 @@ class Feeding:
         if not 0 <= max(ends, default=0) <= request.length <= SEGMENT_BYTES_MAX:
             raise BadRequest(f"{request.length} bytes do not hold what is asked for")
         await self._metadata.refresh()  # the sync may have begun at another node, which was further
-        return await self._of_files(request.files, request.length, request.moment)
+        return await self._of_files(request)
 
-    async def _of_files(
-        self, files: Iterable[FileData], length: int, moment: LogIndex | None
-    ) -> tuple[SegmentBytes, Buffer]:
+    async def _of_files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
         """An older region names no moment, and takes nothing for lacking: it gets what stands there now, or zeros."""
-        image, given = bytearray(length), []
-        for file in files:
+        image, given, lost = bytearray(request.length), [], []
+        for file in request.files:
             for offset, count, at in file.ranges:
-                for start, found in await self._read(file.number, (offset, count), moment):
+                for start, found in await self._read(file.number, (offset, count), request):
                     image[at + start - offset : at + start - offset + len(found)] = found
                     given.append((at + start - offset, len(found)))
-        lacking = None if moment is None else missing.rest(given, length)
-        return SegmentBytes(xxhash.xxh3_64_intdigest(image), lacking), image
+                gone = missing.missing_within(self._metadata.state, file.number, (offset, count))
+                lost += [(at + start - offset, length) for start, length in gone]
+        lacking = None if request.moment is None else missing.rest(given, request.length)
+        is_lost = bool(lost) and not missing.rest(given + lost, request.length)
+        return SegmentBytes(xxhash.xxh3_64_intdigest(image), lacking, is_lost), image
 
-    async def _read(self, number: InodeNumber, span: missing.Span, moment: LogIndex | None) -> list[tuple[int, Buffer]]:
+    async def _read(self, number: InodeNumber, span: missing.Span, request: FetchFiles) -> list[tuple[int, Buffer]]:
         """What can be given of a range, with its offsets. A file may change while it is read: so it is asked twice."""
-        state = self._metadata.state
         found: list[tuple[int, Buffer]] = []
-        for part in [span] if moment is None else missing.as_of(state, number, span, moment):
+        for part in self._to_give(number, span, request):
             with suppress(NamespaceRefusal):  # the file is gone
                 data = await self._reader.read(number, *part)
-                if moment is None or missing.as_of(state, number, part, moment) == [part]:
+                if self._to_give(number, part, request) == [part]:
                     found.append((part[0], data))
         return found
+
+    def _to_give(self, number: InodeNumber, span: missing.Span, request: FetchFiles) -> list[missing.Span]:
+        state, moment = self._metadata.state, request.moment
+        if moment is None:
+            return [span]
+        ours = moment if request.origin is None else missing.our_moment(state, number, moment, request.origin)
+        return [] if ours is None else missing.as_of(state, number, span, ours)

@@ -25,7 +25,7 @@ from dwd.namespace.outbox import OUTBOX
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.passing import holds_up, names_bytes
 from dwd.namespace.promising import has_given_way
-from dwd.namespace.realms import is_changed_here, is_leased, is_taken_here
+from dwd.namespace.realms import is_changed_here, is_leased, is_promised, is_taken_here
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Acked, PutRegion
 from dwd.namespace.state import State
@@ -131,12 +131,9 @@ class Levels:
         """The realm of a change, if that must be in other regions: it is in one."""
         for number in {inode.realm for inode in outcome.inodes}:
             realm = region_rows.realms(self.state).get(number)
-            if realm is not None and is_changed_here(self.state, realm) and self._is_awaited(realm):
+            if realm is not None and is_changed_here(self.state, realm) and is_promised(realm):
                 return realm
         return None
-
-    def _is_awaited(self, realm: RealmRecord) -> bool:
-        return realm.level >= GeoLevel.QUORUM or is_leased(realm)
 
     async def reached(self, outcome: Done) -> None:
         """Return when enough regions have it. Raises Unreachable: that is not known in time, or not any more."""
@@ -164,14 +161,14 @@ class Levels:
                     raise Unreachable("another region has become its home: what was done here may not count")
                 if own and not now.merges and now.epoch != realm.epoch:
                     raise Unreachable("its home was chosen anew meanwhile: it is not known where these bytes are")
-                if not self._is_awaited(now) or (self.holds(now) and self._is_kept(now, index, with_bytes)):
+                if not is_promised(now) or (self.holds(now) and self._is_kept(now, index, with_bytes)):
                     return
                 await heard.wait()
         raise Unreachable("it is done here, and not known to be in as many regions as `dwd geo level` says")
 
     def _is_replaced(self, before: RealmRecord, now: RealmRecord) -> bool:
         """Whether another region has taken our place: others say that they have our changes, and pass them over."""
-        is_told = self._is_awaited(now) and has_given_way(self.state, now)
+        is_told = is_promised(now) and has_given_way(self.state, now)
         return is_told or (now.home, now.reached) != (before.home, before.reached)
 
     def _found_with_bytes(self) -> LogIndex:

@@ -1,23 +1,26 @@
 """Fetch bytes that are missing here after all, on the node that leads (ADR 31).
 
 Rules: most go by themselves, with the later command that replaced them. The rest is asked for as of the moment that
-this region has; an extent that changed meanwhile keeps what it has. What cannot be had is asked for ever more rarely.
+this region has; an extent that changed meanwhile keeps what it has. Each region with data is asked. What cannot be
+had is asked for ever more rarely, unless writes may be waiting for it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from dwd.model.errors import DwError, SegmentLost
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
-from dwd.model.segment import Extent
+from dwd.model.segment import NOWHERE, Extent
 from dwd.namespace import missing
 from dwd.namespace.commands import FileData, Relocate, Relocation
 from dwd.namespace.policies import effective
+from dwd.services.regions.promised_bytes import hold_up_word
 from dwd.services.regions.region_pulling import Way
 from dwd.services.timing.beats import next_beat
 from dwd.wire.region_messages import FetchFiles
@@ -36,49 +39,64 @@ class RegionMender:
 
     async def run(self) -> None:
         """Until cancelled."""
-        rest_s = _LOOK_S
+        way, rest_s, due = self._way, _LOOK_S, 0.0
         while True:
             await next_beat(_LOOK_S)
             if not missing.files_after(self._state, InodeNumber(0), 1):
-                rest_s = _LOOK_S
-            elif not (self._way.progress.problem or self._way.progress.lacking[0] > _ROWS):  # the backlog goes first
+                rest_s, due = _LOOK_S, 0.0
+            elif way.progress.problem or way.progress.lacking[0] > _ROWS:
+                continue  # the backlog goes first
+            elif trio.current_time() >= due or await hold_up_word(self._state, way.region, way.progress.lost_there):
                 with suppress(DwError):  # health tells of the files as long as it takes
                     await self.mend()
-                await trio.sleep(rest_s)
-                rest_s = min(2 * rest_s, _REST_S_MAX)
+                rest_s, due = min(2 * rest_s, _REST_S_MAX), trio.current_time() + rest_s
 
     async def mend(self) -> None:
         """Ask for all of them once. Raises DwError."""
-        after = InodeNumber(0)
+        after, lost_there = InodeNumber(0), self._way.progress.lost_there
+        for number in [one for one in lost_there if not missing.has_missing(self._state, one)]:
+            del lost_there[number]
         while files := missing.files_after(self._state, after, _ROWS):
             for number, _ in files:
+                changed = missing.changed(self._state, number)
                 with suppress(SegmentLost):  # what it cannot read of one file keeps no other from coming
-                    await self._mend(number)
+                    if await self._mend(number):
+                        lost_there[number] = changed
             after = files[-1][0]
             await trio.lowlevel.checkpoint()
 
-    async def _mend(self, number: InodeNumber) -> None:
-        start = 0
-        while True:
-            region, moment = missing.source(self._state, number)
-            page = list(self._state.extents(number, start, FILE_BYTES_MAX, _ROWS)) if region == self._way.region else []
+    async def _mend(self, number: InodeNumber) -> bool:
+        """Says whether all that has not come is missing there, too."""
+        start, is_lost = 0, True
+        while (source := missing.source(self._state, number, self._way.region)) is not None:
+            page = list(self._state.extents(number, start, FILE_BYTES_MAX, _ROWS))
             if not page:
-                return
+                return is_lost
             moves, start = _wanted(number, page)
             if moves:
-                await self._fetch(moves, moment)
+                is_lost &= await self._fetch(moves, *source)
             await trio.lowlevel.checkpoint()
+        return False
 
-    async def _fetch(self, moves: Sequence[Relocation], moment: LogIndex) -> None:
+    async def _fetch(self, moves: Sequence[Relocation], moment: LogIndex, origin: missing.Origin | None) -> bool:
+        """Says the same."""
         way, number, length = self._way, moves[0].number, moves[-1].at + moves[-1].length
-        ranges = tuple((one.offset, one.length, one.at) for one in moves)
-        payload, lacking = await way.fetch(length, FetchFiles((FileData(number, ranges),), length, moment=moment))
-        if lacking is None:
-            return  # an older node gives what stands there now, or zeros
-        came = tuple(one for one in moves if all(at + n <= one.at or one.at + one.length <= at for at, n in lacking))
+        files = (FileData(number, tuple((one.offset, one.length, one.at) for one in moves)),)
+        payload, reply = await way.fetch(length, FetchFiles(files, length, moment=moment, origin=origin))
+        if reply.lacking is None:
+            return False  # an older node gives what stands there now, or zeros
+        came = tuple(part for one in moves for part in _given(one, reply.lacking))
         if came and self._state.find_inode(number) is not None:
             segment = await way.keep(length, effective(self._state, number, way.segments.protection), payload)
             await way.metadata.perform(Relocate(segment, came), partial(way.segments.in_flight.discard, segment.id))
+        return reply.is_lost
+
+
+def _given(move: Relocation, lacking: Sequence[missing.Span]) -> Iterator[Relocation]:
+    """The parts of it that have come."""
+    for offset, length, at in missing.parted([(move.offset, move.length, move.at)], sorted(lacking)):
+        if at != NOWHERE:
+            yield replace(move, offset=offset, length=length, at=at)
 
 
 def _wanted(number: InodeNumber, page: Sequence[tuple[int, Extent]]) -> tuple[list[Relocation], int]:

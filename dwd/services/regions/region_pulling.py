@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from dwd.geo.lagging import Arrivals, Staleness
 from dwd.geo.pulling import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Unreachable
-from dwd.model.ids import LogIndex
+from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import LagTarget, RealmId, RegionId
 from dwd.model.segment import Segment
@@ -35,6 +35,7 @@ from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.promised_bytes import hold_up_word
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.wire.peer_messages import PeerDone
 from dwd.wire.region_messages import AskFeed, Feed, FetchFiles, FetchSegment, SegmentBytes, TellAcked
@@ -47,7 +48,7 @@ _BYTES_S_MAX: Final = 300.0  # for a segment: many are on their way at once, and
 _ACKS_S: Final = 0.2  # between two of them
 _ACKS_MAX: Final = 16  # wait: under way at once
 _ALONG_BYTES_MAX: Final = 16 * MIB  # drop: bytes that came with their commands and are not stored yet; they are fetched
-_GIVEN_UP_S: Final = 0.5  # between two looks whether another home was chosen, or the same
+_GIVEN_UP_S: Final = 0.5  # between two looks whether another home was chosen, or the same; or missing bytes have come
 _HELD_S: Final = 0.02  # between two looks whether what a change waits for has come from a third region
 _ANEW_S: Final = 0.2  # before another look at a state that said something unexpected
 _REFUSED_S: Final = 2.0  # before what was refused is fetched and tried again
@@ -91,6 +92,7 @@ class Progress:
     is_just_synced: bool = False  # no comparison was begun since: the next does not wait for a rest to end
     uncompared: str = ""  # why the last attempt came to nothing
     pull: Pull | None = None  # the last
+    lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # as hold_up_word() wants it
     _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer
 
     @property
@@ -137,19 +139,17 @@ class Way:
 
         Raises DwError: they cannot be had now, or have no room here; nothing is left of them.
         """
-        payload, lacking = await self.fetch(length, request)
-        if lacking and not all_nodes_are(self.metadata.state, WITH_MISSING_BYTES):
+        payload, reply = await self.fetch(length, request)
+        if reply.lacking and not all_nodes_are(self.metadata.state, WITH_MISSING_BYTES):
             raise Unreachable(f"region {self.region} cannot give some bytes, and a node here is too old to note that")
-        return Stored(await self.keep(length, wanted, payload), lacking or ())
+        return Stored(await self.keep(length, wanted, payload), reply.lacking or ())
 
-    async def fetch(
-        self, length: int, request: FetchSegment | FetchFiles
-    ) -> tuple[bytes, Sequence[missing.Span] | None]:
-        """So many bytes, and which of them it could not give, unless it is too old to say. Raises DwError."""
+    async def fetch(self, length: int, request: FetchSegment | FetchFiles) -> tuple[bytes, SegmentBytes]:
+        """So many bytes, and what it says of them. Raises DwError."""
         reply, payload = await self.calls.ask(self.region, replace(request, rate=self.rate()), _BYTES_S_MAX)
         if not isinstance(reply, SegmentBytes) or len(payload) < length:
             raise BadRequest(f"region {self.region} answers {type(reply).__name__} of {len(payload)} bytes")
-        return payload, reply.lacking
+        return payload, reply
 
     async def keep(self, length: int, wanted: Protection | None, payload: bytes) -> Segment:
         """Put bytes that have come on our bricks, as store() does."""
@@ -380,10 +380,10 @@ class RegionPuller:
         while True:
             self._logged = trio.Event()
             record = self._record
-            if is_given_up(self._metadata.state, self._region):
+            state = self._metadata.state
+            if await hold_up_word(state, self._region, self._progress.lost_there) or is_given_up(state, self._region):
                 await trio.sleep(_GIVEN_UP_S)
             elif record is not None and not record.torn and record.applied > self._told:
-                state = self._metadata.state
                 passes = region_rows.is_witness(state) and all_nodes_are(state, WITH_MISSING_BYTES)
                 word, self._told = TellAcked(record.applied, self._other_homes(), passes), record.applied
                 await self._metadata.barrier()

@@ -135,7 +135,9 @@ class Replicating:
         way = Way(region, *parts, partial(self._rate, region))
         with followed.scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(RegionMender(way).run)
+                record = region_rows.find_region(self._metadata.state, region)
+                if record is not None and record.has_data:
+                    nursery.start_soon(RegionMender(way).run)
                 await self._take_turns(way, followed)
 
     async def _take_turns(self, way: Way, followed: _Followed) -> None:

@@ -1,0 +1,75 @@
+"""Bytes are missing in two regions, and their home is lost for good: real daemons."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from dwd.model.units import KIB, MIB
+from tests.mount.volume import wait_until
+from tests.regions.sites import Site, wait_until_same
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+_PAGE: Final = 4 * KIB
+_MISSING: Final = "DWFS_BYTES_MISSING"
+
+
+def _write(path: Path, data: bytes, offset: int = 0) -> None:
+    file = os.open(path, os.O_WRONLY | os.O_CREAT)
+    try:
+        os.pwrite(file, data, offset)
+        os.fsync(file)
+    finally:
+        os.close(file)
+
+
+def _read(path: Path, offset: int) -> bytes:
+    with path.open("rb", buffering=0) as file:
+        return os.pread(file.fileno(), _PAGE, offset)
+
+
+def _lose_the_home(home: Site, *others: Site) -> None:
+    """The others have a write of whose segment the shards went, and not the one that has replaced it."""
+    here = home.mount()
+    home.wire.sever()
+    _write(here / "file", os.urandom(MIB))
+    shards = [one for brick in home.bricks for one in brick.rglob("*") if one.stat().st_size > 256 * KIB]
+    _write(here / "file", os.urandom(8 * MIB))
+    home.unmount()
+    home.stop()
+    for shard in shards:
+        shard.unlink()
+    home.wire.rate = 256 * KIB
+    home.serve()
+    home.wire.mend()
+    wait_until(lambda: all(_MISSING in one.health_codes() for one in others), "they have the first", 40)
+    home.kill()
+
+
+def test_writes_are_forwarded_into_them_and_count(sites: Callable[[str], Site]) -> None:
+    """At level quorum, though neither region will ever have the rest of that file."""
+    home, heir, third = sites("home"), sites("heir"), sites("third")
+    for site in (heir, third):
+        site.enter(home)
+    home.ask("geo level", "/", "local")
+    home.ask("geo writes", "/", "forward")
+    here, there = heir.mount(), third.mount()
+    wait_until(lambda: all(len(one.rows()) == 3 and one.rows()["home"].applied for one in (heir, third)), "all met", 30)
+    _lose_the_home(home, heir, third)
+    assert "`dwd fsck` names the files" in heir.ask("region promote")["warning"]
+    heir.ask("geo level", "/", "quorum")
+    wait_until(lambda: third.ask("geo ls")["realms"][0]["level"] == "quorum", "the third has heard of it", 30)
+    page = os.urandom(_PAGE)
+    _write(there / "file", page, 16 * _PAGE)
+    _write(there / "file", b"x", 32 * _PAGE + 1)
+    for mount in (there, here):
+        assert _read(mount / "file", 16 * _PAGE) == page
+        for offset in (0, 17 * _PAGE, 32 * _PAGE):
+            with pytest.raises(OSError, match="Input/output error"):
+                _read(mount / "file", offset)
+    _write(there / "file", os.urandom(MIB))
+    wait_until_same(here, there)
+    wait_until(lambda: all(_MISSING not in one.health_codes() for one in (heir, third)), "nothing is missing")
