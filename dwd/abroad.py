@@ -156,7 +156,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         Telling(consensus, open_snapshot),
         RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names, news.probes, target),
         realms,
-        ChangesOfOthers(metadata, FileWriter(metadata, segments, space), sessions, levels),
+        ChangesOfOthers(metadata, FileWriter(metadata, segments, space), sessions, levels, mounts.expect_others),
         Forwarding(metadata, peering.regions),
         levels,
         ConflictOperations(metadata, reader),

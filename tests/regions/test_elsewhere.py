@@ -50,6 +50,27 @@ def test_changes_are_forwarded_and_come_back(two: tuple[Site, Site]) -> None:
     assert timed(away.unmount) < 10, "when files were read last need not be known anywhere else"
 
 
+def test_a_mount_that_was_alone_at_home_sees_what_is_forwarded(two: tuple[Site, Site]) -> None:
+    """It answered from its caches, and would have made a name that was taken, or appended over another's bytes."""
+    home, away = two
+    here, there = home.mount(), away.mount()
+    home.stop()  # until then the daemon remembers that a region has joined
+    home.serve()
+    durably(here / "log", b"one ")
+    wait_until(lambda: home.ask("status")["mounts"][0]["exclusive"], "it caches", 20)
+    wait_until_same(here, there)
+    assert not (here / "taken").exists()
+    home.ask("geo writes", "/", "forward")
+    wait_until(lambda: away.ask("geo ls")["realms"][0]["forwards"], "known")
+    (there / "taken").mkdir()
+    durably(there / "log", b"one two ")
+    with pytest.raises(FileExistsError):
+        (here / "taken").mkdir()
+    with (here / "log").open("ab") as log:
+        log.write(b"three")
+    assert wait_until_same(here, there)["log"][-1] == b"one two three"
+
+
 def test_reads_at_level_strong(two: tuple[Site, Site]) -> None:
     """A region that does not count shows nothing old: its read waits until it counts again, and has what it missed."""
     home, away = two

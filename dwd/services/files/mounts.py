@@ -216,6 +216,11 @@ class Mounts:
         self._is_shared = True
         await self._recall_all()
 
+    async def expect_others(self) -> None:
+        """Another region is about to change something here: what a mount has answered itself goes first."""
+        if any(mount.exclusive for mount in self._mounts.values()):
+            await self._recall_all()
+
     async def _recall_all(self) -> None:
         async with self._admission:
             for mount in self.all():
@@ -319,8 +324,8 @@ class Mounts:
     async def _look_on(self) -> None:
         while True:
             await next_beat(_LOOK_S)
-            if not self._may_be_exclusive and any(mount.exclusive for mount in self._mounts.values()):
-                await self._recall_all()
+            if not self._may_be_exclusive:
+                await self.expect_others()
             now = trio.current_time()
             self._grant(now)
             for mount in self.all():
@@ -347,7 +352,8 @@ def _is_all_ours(state: State) -> bool:
     region = state.volume.region
     realms = region_rows.realms(state).values()
     return len(realms) <= 1 and all(
-        one.home == region and one.mode is RealmMode.HOME and one.level < GeoLevel.QUORUM for one in realms
+        one.home == region and one.mode is RealmMode.HOME and one.level < GeoLevel.QUORUM and not one.forwards
+        for one in realms
     )
 
 

@@ -6,7 +6,7 @@ own state: whoever asked for it reads what he wrote.
 """
 
 import errno
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -135,11 +135,12 @@ class ChangesOfOthers:
     writer: FileWriter
     sessions: SessionsOfOthers
     levels: Levels
+    recall: Callable[[], Awaitable[None]]  # a mount that caches as if it were alone
 
     async def change(self, region: RegionId, request: ChangeThere) -> ChangedThere:
         """One that a mount of another region asked for."""
         await self.sessions.open(region, request.session)
-
+        await self.recall()
         asked = Asked(request.operation, request.session, request.request, request.answered)
         outcome = await self._told(partial(self.metadata.ask, asked))
         return await self._answer(as_told(self.metadata.state, request.operation, outcome))
@@ -147,6 +148,7 @@ class ChangesOfOthers:
     async def store(self, region: RegionId, request: StoreThere) -> ChangedThere:
         """Bytes of one."""
         await self.sessions.open(region, request.session)
+        await self.recall()
         store = Store(request.request, request.answered, request.files, durable=False)
         length = len(request.data)
         if not length:
