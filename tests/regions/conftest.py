@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.disks import SmallDisk
 from tests.cluster.machines import Cluster
 from tests.regions.sites import Site, make_site
 
@@ -30,8 +31,11 @@ def sites(request: pytest.FixtureRequest) -> Iterator[Callable[[str], Site]]:
     made: list[Site] = request.node.stash.setdefault(_SITES, [])
     root = Path(tempfile.mkdtemp(prefix="dwr-"))
 
-    def make(name: str) -> Site:
+    def make(name: str, disk_mib: int = 0) -> Site:
         made.append(make_site(root, name))
+        if disk_mib:
+            made[-1].disk = disk = SmallDisk(root / f"disk-{name}")
+            disk.begin(disk_mib)
         made[-1].begin()
         return made[-1]
 

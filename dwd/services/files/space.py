@@ -129,6 +129,10 @@ class SpaceKeeper:
         if not (was_removing or self._state.has_garbage):
             self._settled_total = self._state.volume.used + self._left
 
+    def fits(self, length: int) -> bool:
+        """Whether there is room for so many bytes of file data now."""
+        return length <= self.room().available
+
     @contextmanager
     def room_for(self, length: int) -> Iterator[None]:
         """Claim room for so many bytes of file data while they are stored. Raises NoSpace."""

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from dwd.geo.lagging import Arrivals, Staleness
 from dwd.geo.pulling import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Unreachable
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import LagTarget, RealmId, RegionId
@@ -146,6 +146,8 @@ class Way:
 
     async def fetch(self, length: int, request: FetchSegment | FetchFiles) -> tuple[bytes, SegmentBytes]:
         """So many bytes, and what it says of them. Raises DwError."""
+        if not self.space.fits(length):  # else they would cross the link again and again
+            raise NoSpace(f"{length} bytes do not fit here: add a brick; what is removed at the home comes behind them")
         reply, payload = await self.calls.ask(self.region, replace(request, rate=self.rate()), _BYTES_S_MAX)
         if not isinstance(reply, SegmentBytes) or len(payload) < length:
             raise BadRequest(f"region {self.region} answers {type(reply).__name__} of {len(payload)} bytes")

@@ -83,6 +83,10 @@ class ObservedMetadata(DirectMetadata):
 class Roomy:
     """Disks that are never full."""
 
+    def fits(self, _: int) -> bool:
+        """Anything does."""
+        return True
+
     def room_for(self, _: int) -> AbstractContextManager[None]:
         """There is."""
         return nullcontext()
