@@ -1,7 +1,7 @@
 """scripts/region_faults: three real regions, 80 ms and 1 % loss apart, under load and faults drawn from a seed.
 
 When all is mended every writer must go on, all mounts must have one Merkle root, no acknowledged byte may be lost,
-every conflict must be listed in every region, and fsck must find no damage.
+none may be missing, every conflict must be listed in every region, and fsck must find no damage.
 
 Exit status: 0 nothing was violated, 1 something was, 2 bad usage, 3 this machine or user cannot do it.
 """
@@ -123,7 +123,7 @@ class Ordeal:
         self.say("checking")
         regions = self._world.regions
         with ThreadPoolExecutor() as threads:
-            trees = list(threads.map(tree, (region.mounted.path for region in regions)))
+            trees = list(threads.map(_tree, regions))
         for region, seen in zip(regions, trees, strict=True):
             self.summary.merkle_roots[region.name] = merkle_root(seen)
             self._violated(f"paths that differ in {region.name}", list(_differences(trees[0], seen)))
@@ -153,6 +153,14 @@ class Ordeal:
         self.summary.acknowledged_bytes, self.summary.lost_bytes = size_of(written), size_of(lost)
         self.summary.unshipped_bytes = size_of(absent) - size_of(lost)
         self._violated("acknowledged and lost", [f"{one.when} {one.path}" for one in lost])
+
+
+def _tree(region: Region) -> Tree:
+    """Bytes may be missing while a region catches up. Now each has, and all of them can be read."""
+    try:
+        return tree(region.mounted.path)
+    except OSError as error:
+        raise AssertionError(f"{region.name} has caught up, and cannot read all: {error}") from error
 
 
 def merkle_root(seen: Tree) -> str:

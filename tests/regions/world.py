@@ -54,9 +54,10 @@ class Region:
         return {realm["path"]: realm["home"] for realm in self.ask("geo ls")["realms"]}
 
     def troubles(self) -> list[str]:
-        """The regions that this one is not even with."""
-        rows = self.ask("region ls")["regions"]
-        return [f"{self.name}: {row}" for row in rows if row["state"] != "active" or row["lag_commands"]]
+        """The regions that this one is not even with; and that bytes are missing, which are fetched behind all else."""
+        rows = [row for row in self.ask("region ls")["regions"] if row["state"] != "active" or row["lag_commands"]]
+        rows += [row for row in self.ask("health")["codes"] if row["code"] == "DWFS_BYTES_MISSING"]
+        return [f"{self.name}: {row}" for row in rows]
 
 
 @attrs.define(eq=False)
