@@ -13,7 +13,7 @@ class PromoteRequest(Request, frozen=True, kw_only=True):
 
     region: Annotated[str, argument("this region, by name or id, to be sure that it is the one that was meant")] = ""
     path: Annotated[str, option("only this directory and all below it; everything unless given", PathKind.VOLUME)] = ""
-    force: Annotated[bool, option("also what fails over by itself: most regions are lost for good")] = False
+    force: Annotated[bool, option("also what fails over by itself, or misses bytes that were acknowledged")] = False
     dry_run: Annotated[bool, option("say what it would take over, and do nothing")] = False
 
 

@@ -239,7 +239,7 @@ class RealmSettings:
             )
         if not force and any([await may_be_elsewhere(self.regions.metadata.state, one) for one in wanted]):
             raise RegionRefused(
-                "bytes that may have been acknowledged have not come here (`dwd fsck` names the files): wait, or promote "
+                "bytes that may have been acknowledged are missing here (`dwd fsck` names the files): wait, or promote "
                 "a region that has them. --force takes over without them, and the others may lose theirs"
             )
         warnings = [] if dry_run else [await self._take_over(one) for one in wanted]

@@ -255,7 +255,9 @@ class Feeding:
             return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
         _log.warning("the segment of command %d is gone, and a region gets what is left of it in files", request.index)
         length = 0 if operation.segment is None else operation.segment.length
-        return await self._of_files(FetchFiles(operation.files, length, moment=request.index if request.exact else None))
+        return await self._of_files(
+            FetchFiles(operation.files, length, moment=request.index if request.exact else None)
+        )
 
     async def _bytes(self, operation: StoreData) -> Buffer | None:
         """None: its segment is gone for good."""

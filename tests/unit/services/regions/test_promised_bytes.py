@@ -18,7 +18,9 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.passing import passed
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.region_mending import RegionMender
-from dwd.wire.region_messages import FetchFiles
+from dwd.wire.peer_checks import check_region_request
+from dwd.wire.peer_messages import encode_peer
+from dwd.wire.region_messages import FetchFiles, decode_region_request
 from tests.unit.namespace.sites import parcel, ship, sync
 from tests.unit.services.regions.groups import regions_of
 from tests.unit.services.regions.region_world import Region, World, pulling, running, three_sites
@@ -109,7 +111,9 @@ async def test_what_the_home_misses_itself_holds_nothing_up(autojump_clock: Mock
         came = parcel(rest.home.site, rest.short.site, 1000)
         (entry,) = came.entries
         all_of_it = passed(replace(entry, operation=StoreData(None, (FileData(three.file, ((0, 4, 0),)),))))
-        rest.short.site.do(replace(came, entries=(all_of_it,)))  # as a whole sync lays it, if the file changes meanwhile
+        rest.short.site.do(
+            replace(came, entries=(all_of_it,))
+        )  # as a whole sync lays it, if the file changes meanwhile
         async with rest.replicating(rest.short):
             assert await rest.is_acknowledged(done)
         assert rest.short.site.read(three.file) == b"?X??"
@@ -165,6 +169,8 @@ async def test_a_third_region_of_another_epoch_gives_nothing(autojump_clock: Moc
         source = missing.source(three.short.site.state, three.file, three.whole.site.region)
         assert source is not None
         asked = FetchFiles((FileData(three.file, ((0, 4, 0),)),), 4, moment=source[0], origin=source[1])
+        assert decode_region_request(encode_peer(asked)) == asked
+        check_region_request(asked)
         assert (await three.whole.feeding.files(asked))[0].lacking == ((0, 4),)
 
 
