@@ -45,9 +45,9 @@ def find_session(state: State, session: SessionId) -> SessionRecord | None:
 def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
     """Whether all have one of these labels, and so know a command at which an older one would stop.
 
-    A node that has never been started may be of any version.
+    A node that has never been started may be of any version. Sessions on no node are of mounts in other regions.
     """
-    labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon}
+    labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon and one.node}
     nodes = [one.id for one in state.nodes() if one.standing is not NodeStanding.REMOVED]
     known = {node for node, label in labels if label in knowing}
     return len(nodes) <= 1 or (known >= set(nodes) and len(known) == len(labels))

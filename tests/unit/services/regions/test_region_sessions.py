@@ -7,10 +7,12 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from dwd.model.cluster import NodeStanding
 from dwd.model.errors import Unreachable
-from dwd.model.ids import SessionId
+from dwd.model.ids import NodeId, SessionId
 from dwd.model.region import RegionId, RegionStanding
-from dwd.namespace.commands import CloseSession, OpenSession
+from dwd.namespace.commands import CloseSession, OpenSession, PutNode
+from dwd.namespace.sessions import DAEMON_LABEL, WITH_MISSING_BYTES, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_news import RegionNews
@@ -98,3 +100,13 @@ async def test_the_leader_looks_now_and_then(here: Volume, there: Volume, autoju
         await trio.sleep(20)
         assert away not in {session for session, _ in here.state.sessions()}
         nursery.cancel_scope.cancel()
+
+
+async def test_they_are_not_taken_for_older_nodes() -> None:
+    """Else a region of several nodes, once it has taken a forwarded change, would never log what only new ones know."""
+    volume = Volume()
+    for node in map(NodeId, (1, 2)):
+        volume.do(PutNode(node, f"n{node}", f"h:{node}", "", "", "", NodeStanding.ACTIVE, witness=False))
+        volume.do(OpenSession(SessionId(bytes([10 + node]) * 16), DAEMON_LABEL, node, daemon=True))
+    await SessionsOfOthers(cast("Metadata", AloneMetadata(volume)), cast("RegionCalls", None)).open(TWO, STAYS)
+    assert all_nodes_are(volume.state, WITH_MISSING_BYTES)
