@@ -42,6 +42,11 @@ class Following:
             )
         )
 
+    @property
+    def is_restoring(self) -> bool:
+        """Whether a snapshot has taken the log's place, and is in no Ready yet."""
+        return self._restored is not None
+
     def take_restored(self) -> Manifest | None:
         """The snapshot that took the log's place since this was last asked."""
         restored, self._restored = self._restored, None

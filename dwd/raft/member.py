@@ -135,7 +135,8 @@ class Member:
 
     def wrote(self) -> None:
         """More of the log is on this node's disk."""
-        self._see_whether_recovered()
+        if not self.following.is_restoring:  # else the log is that of a snapshot which is on no disk yet
+            self._see_whether_recovered()
         if self.leadership is not None:
             self.leadership.commit()
             self._heed_resignation()
