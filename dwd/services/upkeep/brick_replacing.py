@@ -30,6 +30,7 @@ from dwd.services.upkeep.brick_checks import (
 )
 from dwd.services.upkeep.brick_operations import check_folder
 from dwd.services.upkeep.brick_register import BrickRegister, working
+from dwd.services.upkeep.doubts import Doubts
 from dwd.services.upkeep.exposure import Exposed, Held
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.moving import Mover
@@ -165,8 +166,14 @@ class BrickReplacing:
 
     async def _cost(self, number: BrickId) -> LossCost:
         await confirm(self.register.bricks, but={number})
-        absent, bad = self.register.absent(), self.healer.bad_shards()
-        return await self.snapshots.ask(lambda state, beat: loss_cost(state, number, absent, bad, beat))
+        absent = self.register.absent()
+        doubts = Doubts(self.healer.bad_shards(), {number, *absent})
+
+        async def judge() -> LossCost:
+            return await self.snapshots.ask(lambda state, beat: loss_cost(state, number, absent, doubts.bad, beat))
+
+        cost = await judge()
+        return await judge() if await doubts.look(self.register.metadata.state, self.register.segments) else cost
 
     def _report(self, number: BrickId, cost: LossCost, *, dry_run: bool) -> BrickReport:
         warning = f"without what it holds, {worst(cost.exposed)}" if cost.held.shards else ""

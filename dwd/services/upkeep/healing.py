@@ -282,9 +282,11 @@ class Healer:
                 self._note_unreadable(repair.segment.id)
             elif isinstance(outcome, NoSpace | BrickFault):
                 self._note_failure(outcome)
-            else:
+            elif outcome:
                 self._tally.note_done(repair)
-                self._diagnostician.found(repair.segment.id, repair.mend if outcome else ())
+                self._diagnostician.found(repair.segment.id, repair.mend)
+            else:  # somebody else had it in hand, or has changed it: it is not whole until the next round says so
+                self._tally.done += 1
 
     def _note_failure(self, failure: NoSpace | BrickFault) -> None:
         self._tally.failed += 1

@@ -91,7 +91,7 @@ class Tally:
             self.bytes_to_move += (segment.protection.k + len(diagnosis.bad)) * shard_bytes(segment)
 
     def note_done(self, repair: Repair) -> None:
-        """A repair is done, or was void."""
+        """A repair is done."""
         self._count_out(repair.segment, len(repair.mend), repair.margin)
         self.done += 1
 

@@ -3,6 +3,7 @@
 import os
 import shutil
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import attrs
@@ -12,7 +13,7 @@ import trio
 from dwd.adapters.folder_room import room_of
 from dwd.codec.budget import Budget
 from dwd.model.errors import BadConfig, BrickInUse, NotSafe, Overloaded, Stalled, TooSmall, UnknownBrick, VolumeMismatch
-from dwd.model.ids import BrickId, SegmentId
+from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.topology import Standing
 from dwd.namespace.commands import SetPolicy
@@ -132,6 +133,22 @@ async def test_a_brick_that_has_what_no_other_has(office: Office, tmp_path: Path
     worst = report.exposed[0]
     assert (worst.fate, worst.files, worst.some) == ("unreadable", 1, ("/single",))
     assert worst.bytes == segment.length
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_a_doubt_is_looked_at_before_bytes_are_called_lost(
+    office: Office, tmp_path: Path, *, is_damaged: bool
+) -> None:
+    """Two bricks are gone, and a reader has reported a third shard: perhaps it was only moved under him."""
+    await lose(office, 2)
+    await lose(office, 3)
+    segment = next(iter(office.plant.state.segments(b"S")))
+    index = ShardIndex(segment.bricks.index(BrickId(4)))
+    office.plant.healer.damaged(segment.id, index)
+    if is_damaged:
+        flip(office.plant.shard(segment.id, index))
+    with pytest.raises(NotSafe, match="1 segments cannot be read") if is_damaged else nullcontext():
+        await office.replacing.replace(TWO, tmp_path / "new", force=False, dry_run=False)
 
 
 async def test_a_folder_that_cannot_take_its_place(office: Office, tmp_path: Path) -> None:
