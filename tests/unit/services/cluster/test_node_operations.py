@@ -167,9 +167,10 @@ async def test_removal_of_a_lost_node(yard: Yard) -> None:
         await yard.nodes.remove("n2", force=True, dry_run=False)
 
 
-async def test_removal_that_would_break_the_quorum(yard: Yard) -> None:
+async def test_removal_that_would_break_the_quorum(tmp_path: Path, nursery: trio.Nursery) -> None:
     """Refused, with who is away, whatever is forced: as the group is, and as it would be."""
-    yard.group.members = Configuration((ONE, TWO, THREE))
+    yard = Yard(tmp_path, 3)  # a fourth that is no member would be taken in meanwhile
+    nursery.start_soon(yard.membership.run)
     yard.group.away = {THREE}
     with pytest.raises(QuorumAtRisk, match=r"without node n2, .* 2 voters and needs 2 .* 1 cannot be reached \(n3\)"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
