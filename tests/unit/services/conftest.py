@@ -1,12 +1,29 @@
 """What tests of services share."""
 
-from collections.abc import AsyncIterator
+import os
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import Final
 
 import pytest
 import trio
 
 from tests.unit.services.ensemble import Ensemble
+
+_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - each test makes a folder of its own there
+_ROOM_BYTES: Final = 1 << 30  # a container has 64 MiB
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path) -> Iterator[Path]:
+    """In memory where there is room: a brick is hundreds of folders, and what a disk does is tested with adapters."""
+    if not os.access(_MEMORY, os.W_OK) or shutil.disk_usage(_MEMORY).free < _ROOM_BYTES:
+        yield tmp_path
+        return
+    with tempfile.TemporaryDirectory(prefix="dwfs-", dir=_MEMORY, ignore_cleanup_errors=True) as folder:
+        yield Path(folder)
 
 
 @pytest.fixture
