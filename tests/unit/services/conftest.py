@@ -12,7 +12,7 @@ import trio
 
 from tests.unit.services.ensemble import Ensemble
 
-_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - each test makes a folder of its own there
+_MEMORY: Final = Path("/dev/shm")
 _ROOM_BYTES: Final = 1 << 30  # a container has 64 MiB
 
 
