@@ -313,7 +313,6 @@ def _statements(rows: Iterable[tuple[bytes, bytes | None]]) -> Iterator[tuple[st
     puts: list[bytearray] = []
     put_bytes = 0
     deletes: list[bytearray] = []
-    digest = xxhash.xxh3_64_digest
     for key, value in rows:
         if value is None:
             deletes.append(bytearray(key))
@@ -321,7 +320,7 @@ def _statements(rows: Iterable[tuple[bytes, bytes | None]]) -> Iterator[tuple[st
                 yield _delete(_STATEMENT_ROWS), deletes
                 deletes = []
             continue
-        puts += (bytearray(key), bytearray(value + digest(key + value)))  # as _seal()
+        puts += (bytearray(key), bytearray(_seal(key, value)))
         put_bytes += len(value)
         if len(puts) == 2 * _STATEMENT_ROWS or put_bytes >= _STATEMENT_BYTES:
             yield _replace(len(puts) // 2), puts

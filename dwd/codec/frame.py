@@ -42,7 +42,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):  # one for each request, and
 def encode_header(correlation: int, body_length: int, payload_length: int) -> bytes:
     """The header of a frame whose body and payload follow it."""
     fields = _FIELDS.pack(_MAGIC, body_length, payload_length, correlation)
-    return fields + xxhash.xxh3_64_digest(fields)[:3:-1]  # that is big-endian
+    return fields + xxhash.xxh3_64_digest(fields)[:3:-1]  # the digest is big-endian: its low half, reversed
 
 
 def decode_header(raw: bytes | bytearray | memoryview, body_max: int, payload_max: int) -> tuple[int, int, int]:

@@ -47,7 +47,7 @@ class _Patience:
     """A loop that waits for a thread, but not for ever: both agree on whether it was in time."""
 
     def __init__(self) -> None:
-        self._running = threading.Lock()  # as an event, at a tenth of its cost
+        self._running = threading.Lock()  # as an event, without the Python of a condition
         self._running.acquire()
         self._agreeing = threading.Lock()
         self._result: Result[None] | None = None
