@@ -306,8 +306,8 @@ class Bricks:
                     await self._doubt.wait()
 
     def _is_due(self, place: _Place) -> bool:
-        unseen_s = trio.current_time() - place.looked
-        return place.brick is None or self._looks.is_due(unseen_s, is_near=place.record.node == self._here)
+        unseen_s, is_sound = trio.current_time() - place.looked, place.state.condition is Condition.ONLINE
+        return not is_sound or self._looks.is_due(unseen_s, is_near=place.record.node == self._here)
 
     async def inspect(self, number: BrickId) -> bool:
         """Look at a brick now; whether it is here."""

@@ -18,6 +18,7 @@ from dwd.services.bricks import bricks as module
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.bricks.conditions import Condition
 from tests.unit.services.brick_set import VOLUME, make, record, reopener, vanished
+from tests.unit.services.plant import until
 
 ONE = BrickId(1)
 
@@ -286,3 +287,21 @@ async def test_who_asks_hears_of_now_whoever_else_looks(tmp_path: Path, monkeypa
 def _set_later(event: threading.Event) -> None:
     time.sleep(0.1)
     event.set()
+
+
+async def test_a_suspect_is_looked_at_each_second_also_at_rest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only so many looks that went well clear it: with fewer it would be ejected for being idle."""
+    bricks, made = make(tmp_path, 3)
+    monkeypatch.setattr(module, "_PERIOD_S", 0.01)
+    monkeypatch.setattr("dwd.services.bricks.look_periods.LookPeriods.is_due", lambda *_, **__: False)
+    looks: list[int] = []
+    for number, brick in made.items():
+        monkeypatch.setattr(brick, "probe", partial(looks.append, number))
+    for _ in range(ERRORS_SUSPECTED):
+        bricks.report(ONE, 0.001, BrickFault("I/O error"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(bricks.run)
+        with trio.fail_after(10):
+            await until(lambda: looks.count(1) >= 5)
+        nursery.cancel_scope.cancel()
+    assert looks.count(2) <= 1  # after the errors all were looked at
