@@ -11,8 +11,7 @@ asks again under the same session and request number is answered with what it ca
 """
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final, NoReturn, TypeAlias
 
@@ -173,11 +172,17 @@ class Consensus(GroupView):
     def _drive(self) -> None:
         self._catch_up()
         self._driving = True  # for good, if this fails: what a turn left half done is never gone on with
-        self._log_batch()
-        self._turn()
-        while self._batch:
+        try:
             self._log_batch()
             self._turn()
+            while self._batch:
+                self._log_batch()
+                self._turn()
+        except (Fault, NoSpace) as failure:
+            self._durability.fail(failure)  # who asked may take it for a refusal, and go on
+            if self.standing.alone:
+                raise
+            return  # it is no refusal: others may have the entries, and make them count
         self._driving = False
         if self._nap.is_long:
             idle = self._idle_ticks
@@ -203,7 +208,7 @@ class Consensus(GroupView):
 
     def receive(self, messages: Sequence[Message]) -> None:
         """Messages of other nodes have come, those that came together at once. Never blocks."""
-        with self._ending():
+        with self._durability.ending():
             self._catch_up()
             for message in messages:
                 self._take(message)
@@ -275,7 +280,7 @@ class Consensus(GroupView):
 
     def _written(self, ready: Ready, messages: list[Message]) -> None:
         """The log is durable: now the rest of this Ready."""
-        with self._ending():
+        with self._durability.ending():
             self._driving = True
             self._finish(ready, messages)
             self._driving = self._busy = False
@@ -320,14 +325,6 @@ class Consensus(GroupView):
             for applied in self.on_applied:
                 applied(command, outcome)
         done(outcome)
-
-    @contextmanager
-    def _ending(self) -> Iterator[None]:
-        """A disk that fails in a turn that nobody asked for ends the process, from run()."""
-        try:
-            yield
-        except (Fault, NoSpace) as failure:  # the second: for the log
-            self._durability.fail(failure)
 
     # Durability
 
@@ -411,7 +408,7 @@ class Consensus(GroupView):
             self._nap.begin(trio.current_time(), self._idle_ticks)
             with trio.CancelScope(deadline=self._nap.ends) as self._sleep:
                 await trio.sleep_forever()
-            with self._ending():
+            with self._durability.ending():
                 self._pass_ticks(self._nap.end())
                 self.pump()
                 self._say_that_it_lives()

@@ -5,7 +5,8 @@ The store is flushed in the background, never ahead of the synced log; what both
 
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from time import perf_counter
 from typing import Protocol
 
@@ -13,6 +14,7 @@ import outcome
 import trio
 from outcome import Outcome as Result
 
+from dwd.model.errors import Fault, NoSpace
 from dwd.model.ids import LogIndex
 from dwd.model.units import MIB
 from dwd.ports import DurableStore, ReachKeeper, Wal
@@ -292,6 +294,14 @@ class Durability:
         """End it all."""
         self._failure = self._failure or failure
         self._failed.set()
+
+    @contextmanager
+    def ending(self) -> Iterator[None]:
+        """A disk that fails in a turn that nobody asked for ends the process, from run()."""
+        try:
+            yield
+        except (Fault, NoSpace) as failure:  # the second: for the log
+            self.fail(failure)
 
     async def run(self) -> None:
         """Sync now and then, flush the store behind; what fails ends it all."""

@@ -131,10 +131,10 @@ async def test_clients_wait_while_the_store_is_behind(consensus: Consensus, stor
             nursery.cancel_scope.cancel()
 
 
-def test_what_a_full_disk_broke_off_is_never_gone_on_with(
+async def test_what_a_full_disk_broke_off_is_never_gone_on_with(
     consensus: Consensus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The process ends by it; until then other tasks take their turns, and must not find half a one."""
+    """The process ends by it, whatever who asked makes of it; until then no other task may find half a turn."""
 
     def full(*_: object) -> None:
         raise NoSpace("no room for the log")
@@ -143,6 +143,8 @@ def test_what_a_full_disk_broke_off_is_never_gone_on_with(
     with pytest.raises(NoSpace):
         _submit(consensus, Command(2, OpenEpoch()))
     assert _submit(consensus, Command(3, OpenEpoch())) == []
+    with trio.fail_after(10), pytest.RaisesGroup(NoSpace, flatten_subgroups=True):
+        await consensus.run()
 
 
 async def test_who_asks_in_one_turn_shares_a_sync_that_is_waited_for(

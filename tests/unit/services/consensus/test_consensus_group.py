@@ -70,6 +70,22 @@ async def test_a_log_without_room_ends_its_node_by_name(ensemble: Ensemble, monk
     await ensemble.until(lambda: isinstance(machine.failure, NoSpace))
 
 
+async def test_a_log_without_room_is_not_the_refusal_of_who_asked(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It would pass that on to its mount, though others may have the entry; and the node would live on, deaf."""
+    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 60.0)
+    monkeypatch.setattr("dwd.services.consensus.durability._PATIENCE_S", 60.0)
+    await ensemble.make(3)
+    await ensemble.equal()
+    leader = ensemble.leader()
+    assert leader is not None
+    machine = ensemble.machines[leader.node_id]
+    monkeypatch.setattr(machine.wal, "append", Mock(side_effect=NoSpace("no room for the log")))
+    leader.propose([Command(1 << 62, OpenEpoch())])
+    await ensemble.until(lambda: isinstance(machine.failure, NoSpace))
+
+
 async def test_what_is_said_is_known_in_a_second_place_before(
     ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
