@@ -32,17 +32,15 @@ def _read(path: Path, offset: int) -> bytes:
 
 
 def _lose_the_home(home: Site, *others: Site) -> None:
-    """The others have a write of whose segment the shards went, and not the one that has replaced it."""
+    """The others have a write of whose segment the shards went; for the one that has replaced it they wait."""
     here = home.mount()
     home.wire.sever()
     _write(here / "file", os.urandom(MIB))
-    shards = [one for brick in home.bricks for one in brick.rglob("*") if one.stat().st_size > 256 * KIB]
-    _write(here / "file", os.urandom(8 * MIB))
+    _write(here / "file", os.urandom(MIB))
     home.unmount()
     home.stop()
-    for shard in shards:
+    for shard in [one for brick in home.bricks for one in brick.rglob("*") if one.stat().st_size > 256 * KIB]:
         shard.unlink()
-    home.wire.rate = 256 * KIB
     home.serve()
     home.wire.mend()
     wait_until(lambda: all(_MISSING in one.health_codes() for one in others), "they have the first", 40)
