@@ -113,7 +113,7 @@ class Ordeal:
         for node in loading.silent_since(calm):
             self.violations.append(f"n{node}: nothing has ended in the {_CALM_S:.0f} s after the last fault")
         loading.stop()
-        self.say("checking")
+        self.say(f"checking; wrong so far: {self.violations or 'nothing'}")  # for a mount that hangs holds that up
         told = loading.check()
         self.violations += told.violations
         _sum_up(summary, told, strikes)
