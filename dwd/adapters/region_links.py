@@ -1,7 +1,8 @@
-"""Links to the other regions: one line to each, to whichever of its nodes answers.
+"""Links to the other regions: one line to each, to whichever of its nodes answers, and one beside it for bytes.
 
 Rules: a line is dialled when it is first used, and kept. What a region is known by (addresses, authority) may change at
 any time: then its line is another. What is said is packed where that pays, and the other side knows it.
+The bytes of files may fill a slow link for minutes: votes, words and commands must not stand in line behind them.
 """
 
 from collections.abc import Callable, Collection
@@ -14,6 +15,7 @@ import trio
 from dwd.adapters.credentials import Credentials, RegionCredentials
 from dwd.adapters.peer_dialling import Whom
 from dwd.adapters.peer_lines import CallLine
+from dwd.adapters.tls_stream import TlsStream
 from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
@@ -26,6 +28,8 @@ from dwd.wire.region_messages import (
     PACKED_SINCE,
     AskFeed,
     BeginSync,
+    FetchFiles,
+    FetchSegment,
     PackedReply,
     PackedRequest,
     RegionRequest,
@@ -36,21 +40,41 @@ from dwd.wire.region_messages import (
 _ANY: Final = NodeId(0)  # whoever answers of a region
 
 
-class _RegionLine(CallLine):
-    """To any node of a region: each time it is dialled, to the next of its addresses."""
+class _NodeLine(CallLine):
+    """To one node of a region."""
 
     purpose = Purpose.REGION
     payload_max = SEGMENT_BYTES_MAX
     refused_s = 2.0  # from one that does not know us yet, or pauses us
     tells_traces = False  # a region keeps its traces to itself: another takes requests only, and no envelopes
 
+
+class _RegionLine(_NodeLine):
+    """To any node of a region: each time it is dialled, to the next of its addresses."""
+
     def __init__(self, addresses: Collection[str], credentials: RegionCredentials) -> None:
         self._addresses = cycle(addresses)
         self._has_others = len(addresses) > 1
+        self._beside: _NodeLine | None = None
         super().__init__(self._next(), credentials)
 
     def _next(self) -> Whom:
         return Whom(_ANY, next(self._addresses))
+
+    async def _use_until_it_breaks(self, stream: TlsStream) -> None:
+        """The line for bytes ends with this connection, whose short calls find out sooner that nothing passes."""
+        async with trio.open_nursery() as nursery:
+            self._beside = _NodeLine(self.whom, self._credentials)
+            nursery.start_soon(self._beside.run)
+            await super()._use_until_it_breaks(stream)
+            nursery.cancel_scope.cancel()
+
+    def carrier_of(self, request: RegionRequest) -> _NodeLine:
+        """The line by which it goes: this one, too, while the one for bytes does not work."""
+        beside = self._beside
+        if isinstance(request, FetchSegment | FetchFiles) and beside is not None and beside.problem is None:
+            return beside
+        return self
 
     def try_another(self) -> None:
         """The node that answers is cut off from the rest of its region."""
@@ -104,7 +128,7 @@ class RegionLinks:
             raise line.refusal
         packed = await _packed(request) if line.protocol >= PACKED_SINCE else None
         late = trio.current_time() + timeout_s  # a failure then may be that of a slow link, and not of the node
-        line.call(request if packed is None else packed, done, timeout_s)
+        line.carrier_of(request).call(request if packed is None else packed, done, timeout_s)
         await answered.wait()
         answer, payload = answers[0]
         if isinstance(answer, PackedReply):

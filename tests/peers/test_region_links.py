@@ -13,15 +13,23 @@ import zstandard
 from dwd.adapters import peer_dialling
 from dwd.adapters.region_links import RegionLinks
 from dwd.gateways import region_serving
-from dwd.model.errors import BadRequest, DwError
+from dwd.model.errors import BadRequest, DwError, Unreachable
 from dwd.model.ids import LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.region import RegionId, RegionStanding
 from dwd.model.trace import TRACE, Active
-from dwd.model.units import MIB
+from dwd.model.units import KIB, MIB
 from dwd.namespace.records import RegionRecord
 from dwd.wire import peer_messages
 from dwd.wire.peer_messages import encode_peer
-from dwd.wire.region_messages import AskFeed, ChangedThere, FetchSegment, PackedReply, SegmentBytes, StoreThere
+from dwd.wire.region_messages import (
+    AskFeed,
+    ChangedThere,
+    FetchSegment,
+    PackedReply,
+    RegionRequest,
+    SegmentBytes,
+    StoreThere,
+)
 from tests.peers.plant import ONE, TWO, VOLUME, Cluster, Office, serving
 from tests.regions.wires import Wire
 
@@ -83,6 +91,33 @@ async def test_what_pays_is_packed_both_ways(tmp_path: Path) -> None:
             assert await send(TEXT) < len(TEXT) / 4
             assert len(NOISE) < await send(NOISE) < len(NOISE) * 1.01
             assert await send(b"x" * 40_000) < 2000
+
+
+async def test_answers_do_not_wait_behind_the_bytes_of_files(tmp_path: Path) -> None:
+    """On a slow link they would come too late, and a region that sends all it can would pass for one that is away."""
+    async with linked(tmp_path) as link, trio.open_nursery() as nursery:
+        link.office.content, link.wire.rate, before = NOISE * 4, 256 * KIB, link.wire.bytes
+        nursery.start_soon(link.links.ask, RegionId(1), FetchSegment(LogIndex(1)), 60)
+        while link.wire.bytes < before + 64 * KIB:  # noqa: ASYNC110 - a thread counts them
+            await trio.sleep(0.01)
+        await link.links.ask(RegionId(1), AskFeed(LogIndex(0), 0), 60)
+        assert link.wire.bytes - before < 2 * len(NOISE)
+        nursery.cancel_scope.cancel()
+
+
+async def test_bytes_are_not_waited_for_from_who_does_not_answer(tmp_path: Path) -> None:
+    """They may take minutes; a question that is not answered says sooner that nothing passes."""
+    async with linked(tmp_path) as link:
+        link.wire.delay_s = 3600
+
+        async def ask(request: RegionRequest, seconds: float) -> None:
+            with pytest.raises(Unreachable):
+                await link.links.ask(RegionId(1), request, seconds)
+
+        with trio.fail_after(60):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(ask, FetchSegment(LogIndex(1)), 300)
+                nursery.start_soon(ask, AskFeed(LogIndex(0), 0), 2)
 
 
 async def test_an_older_region_is_understood(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
