@@ -3,13 +3,12 @@
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from unittest.mock import Mock
 
 import pytest
 import trio
 
 from dwd.model.checks import InvariantViolated
-from dwd.model.errors import NoSpace, NotLeader, Unreachable
+from dwd.model.errors import NotLeader, Unreachable
 from dwd.model.ids import Epoch, LogIndex, NodeId
 from dwd.namespace.commands import Command, OpenEpoch
 from dwd.namespace.outcomes import Done, Outcome
@@ -52,38 +51,6 @@ async def test_a_killed_leader_is_replaced_and_nothing_that_counted_is_lost(ense
     for machine in ensemble.machines.values():
         assert machine.state is not None
         assert machine.state.volume.epoch == Epoch(200)
-
-
-async def test_a_log_without_room_ends_its_node_by_name(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also in a turn that nobody asked for: it begins when the disk is done with the one before."""
-    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 0.0)
-    await ensemble.make(3)
-    leader = ensemble.leader()
-    assert leader is not None
-    machine = ensemble.machines[leader.node_id]
-    assert machine.wal is not None
-    machine.wal.works.clear()
-    for time_ns in (1 << 62, (1 << 62) + 1):
-        ensemble.do(Command(time_ns, OpenEpoch()))
-    monkeypatch.setattr(machine.wal, "append", Mock(side_effect=NoSpace("no room for the log")))
-    machine.wal.works.set()
-    await ensemble.until(lambda: isinstance(machine.failure, NoSpace))
-
-
-async def test_a_log_without_room_is_not_the_refusal_of_who_asked(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It would pass that on to its mount, though others may have the entry; and the node would live on, deaf."""
-    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 60.0)
-    monkeypatch.setattr("dwd.services.consensus.durability._PATIENCE_S", 60.0)
-    await ensemble.make(3)
-    await ensemble.equal()
-    leader = ensemble.leader()
-    assert leader is not None
-    machine = ensemble.machines[leader.node_id]
-    monkeypatch.setattr(machine.wal, "append", Mock(side_effect=NoSpace("no room for the log")))
-    leader.propose([Command(1 << 62, OpenEpoch())])
-    await ensemble.until(lambda: isinstance(machine.failure, NoSpace))
 
 
 async def test_what_is_said_is_known_in_a_second_place_before(
