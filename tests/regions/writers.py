@@ -1,8 +1,9 @@
 """The load of the regions' ordeal, and what it was promised.
 
-All that is written is made of blocks of noise, each unlike any other, and nobody writes where another block is. So
-whatever is renamed or kept as a conflict: a block whose fsync returned must be in some file, unless its writer removed
-it; and a file that nobody else touched must be at its path, whole.
+All that is written is made of blocks of noise, each unlike any other, and nobody writes where another's block is.
+So whatever is renamed or kept as a conflict: a block whose fsync returned must be in some file, unless its writer
+removed it or wrote over it; and a file that nobody else touched must be at its path, whole. Where a write over blocks
+was not acknowledged, each place must have the old block or the new.
 """
 
 import contextlib
@@ -44,6 +45,7 @@ class Written:
     blocks: tuple[bytes, ...]
     when: str
     is_alone: bool  # nobody else writes to that path
+    doubted: tuple[bytes, ...] = ()  # were written over them, and not acknowledged
 
 
 @attrs.define(eq=False)
@@ -62,7 +64,7 @@ class Writer:
 
     def run(self, over: threading.Event) -> None:
         """Until it is over."""
-        steps = [self._create, self._create, self._create, self._rename, self._remove]
+        steps = [self._create, self._create, self._create, self._overwrite, self._rename, self._remove]
         steps += [self._contest] * (2 if self.realm == SHARED else 0)
         while not over.wait(self.chance.uniform(0, _PAUSE_S)):
             try:
@@ -103,6 +105,21 @@ class Writer:
         finally:
             os.close(file)
 
+    def _overwrite(self) -> None:
+        one = self._take_one()
+        if one is None:
+            self._create()
+            return
+        content = os.urandom(len(one.blocks) * _BLOCK)
+        self.written.append(attrs.evolve(one, is_alone=False, doubted=tuple(blocks(content))))
+        file = os.open(self.mount / one.path, os.O_WRONLY)
+        try:
+            os.pwrite(file, content, 0)
+            os.fsync(file)
+            self.written[-1] = attrs.evolve(one, blocks=tuple(blocks(content)), when=time.strftime("%T"))
+        finally:
+            os.close(file)
+
     def _take_one(self) -> Written | None:
         own = [at for at, one in enumerate(self.written) if one.is_alone]
         return self.written.pop(self.chance.choice(own)) if own else None
@@ -135,8 +152,11 @@ def lacking(written: Iterable[Written], files: Iterable[tuple[str, bytes]]) -> l
     """What is not in these files, given by path and content."""
     whole = {(path, tuple(blocks(content))) for path, content in files}
     anywhere = {block for _, its in whole for block in its}
-    return [
-        one
-        for one in written
-        if not ((one.path, one.blocks) in whole if one.is_alone else anywhere.issuperset(one.blocks))
-    ]
+
+    def is_there(one: Written) -> bool:
+        if one.is_alone:
+            return (one.path, one.blocks) in whole
+        places = zip(one.blocks, one.doubted or one.blocks, strict=True)
+        return all(old in anywhere or new in anywhere for old, new in places)
+
+    return [one for one in written if not is_there(one)]
