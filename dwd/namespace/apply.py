@@ -35,6 +35,7 @@ from dwd.namespace import (
     shipping,
     transferring,
     tree,
+    uncovering,
 )
 from dwd.namespace.commands import Command, OfRegions, Operation
 from dwd.namespace.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
@@ -184,6 +185,8 @@ def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: PLR0
             return regions.limit_region(state, operation)
         case region_commands.Acked():
             return outbox.acked(state, operation)
+        case region_commands.Uncover():
+            return uncovering.uncover(state, operation)
         case _:
             return _dispatch_agreement(state, operation)
 

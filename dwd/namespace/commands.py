@@ -30,6 +30,7 @@ from dwd.namespace.region_commands import (
     PutRegion,
     SettleConflict,
     SpendToken,
+    Uncover,
 )
 from dwd.namespace.whiteouts import LeaveWhiteout
 
@@ -391,6 +392,7 @@ OfRegions: TypeAlias = (
     | Transfer
     | Acked
     | SpendToken
+    | Uncover
     | OfAgreement
 )
 Operation: TypeAlias = (

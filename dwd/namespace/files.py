@@ -14,7 +14,7 @@ from dwd.model.ids import NO_BRICK, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.segment import NOWHERE, Extent, Placed, Segment
-from dwd.namespace import keys, records
+from dwd.namespace import covering, keys, records
 from dwd.namespace.commands import FileData, ForgetSegments, Reap, Relocate, Relocation, StoreData
 from dwd.namespace.epochs import check_epoch
 from dwd.namespace.merge_rows import is_unsettled
@@ -83,29 +83,42 @@ class ExtentEdit:
         """Take away the extent that begins at `offset`, if there is one."""
         extent = self._state.find_extent(number, offset)
         if extent is not None:
-            self.drop(number, extent, extent.length)
-            self._state.delete(keys.extent(number, offset))
+            self.remove(number, offset, extent)
 
-    def cut(self, number: InodeNumber, start: int, end: int) -> int:
-        """Make [start, end) of a file a hole; says how many bytes extents held there."""
+    def remove(self, number: InodeNumber, offset: int, extent: Extent) -> None:
+        """Take away an extent that is there."""
+        self.drop(number, extent, extent.length)
+        self._state.delete(keys.extent(number, offset))
+        if extent.missing:
+            self._end_covered(number, offset, offset + extent.length)
+
+    def _end_covered(self, number: InodeNumber, start: int, end: int) -> None:
+        for extent in covering.take_out(self._state, number, start, end):
+            self.release(extent)
+
+    def cut(self, number: InodeNumber, start: int, end: int, *, covers: bool = False) -> int:
+        """Make [start, end) of a file a hole; says how many bytes extents held there.
+
+        `covers`: missing bytes will be laid there, and those that go are kept under them.
+        """
         state = self._state
         before = state.extent_at(number, start)
         removed = 0
         if before is not None:
             offset, extent = before
-            removed += self._cut_one(number, offset, extent, start, end)
+            removed += self._cut_one(number, offset, extent, (start, end), covers=covers)
             start = max(start, offset + extent.length)
         while start < end:
             page = list(state.extents(number, start, end, _PAGE_ROWS))
             for offset, extent in page:
-                removed += self._cut_one(number, offset, extent, start, end)
+                removed += self._cut_one(number, offset, extent, (start, end), covers=covers)
             if len(page) < _PAGE_ROWS:
                 break
             start = page[-1][0] + 1  # a store walks over what was removed until it is flushed
         return removed
 
-    def _cut_one(self, number: InodeNumber, offset: int, extent: Extent, start: int, end: int) -> int:
-        stop = offset + extent.length
+    def _cut_one(self, number: InodeNumber, offset: int, extent: Extent, hole: tuple[int, int], *, covers: bool) -> int:
+        (start, end), stop = hole, offset + extent.length
         first, last = max(offset, start), min(stop, end)
         if first >= last:
             return 0
@@ -116,6 +129,12 @@ class ExtentEdit:
         if stop > end:
             self._state.put_extent(number, end, extent.part(end - offset, stop - end))
         self.drop(number, extent, last - first)
+        if covers and not extent.missing:
+            part = extent.part(first - offset, last - first)
+            covering.keep(self._state, number, first, part)
+            self.hold(part)
+        elif extent.missing and not covers:
+            self._end_covered(number, first, last)
         return last - first
 
     def finish(self) -> None:
@@ -202,7 +221,8 @@ def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pi
             continue  # an empty extent would stand in the place of what begins there
         end = offset + extent.length
         if offset < size:
-            allocated -= edit.cut(inode.number, offset, end)
+            covers = extent.missing and covering.is_wanted(state, inode)
+            allocated -= edit.cut(inode.number, offset, end, covers=covers)
         edit.put(inode.number, offset, extent)
         allocated += extent.length
         size = max(size, end)
@@ -277,8 +297,7 @@ def _reap_extents(state: State, edit: ExtentEdit, number: InodeNumber, budget: i
         return 0
     rows = state.extents_to_reap(number, budget)
     for offset, extent in rows:
-        edit.drop(number, extent, extent.length)
-        state.delete(keys.extent(number, offset))
+        edit.remove(number, offset, extent)
     inode = state.find_inode(number)
     if inode is not None and len(rows) == budget:
         state.change(inode, allocated=inode.allocated - sum(extent.length for _, extent in rows))

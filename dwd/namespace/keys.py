@@ -94,7 +94,7 @@ def extent(number: InodeNumber, offset: int) -> bytes:
 
 
 def extent_offset(key: bytes) -> int:
-    """The file offset in a key of table E."""
+    """The file offset in a key of table E or c."""
     return int.from_bytes(key[9:17], "big")
 
 
@@ -106,6 +106,11 @@ def inline(number: InodeNumber) -> bytes:
 def missing(number: InodeNumber) -> bytes:
     """Table b: files of which bytes are missing in this region."""
     return _number(b"b", number)
+
+
+def covered(number: InodeNumber, offset: int) -> bytes:
+    """Table c: extents that missing bytes cover, by file and offset."""
+    return _pair(b"c", number, offset)
 
 
 def segment(number: SegmentId) -> bytes:

@@ -6,6 +6,7 @@ import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex, VolumeId
 from dwd.model.region import NO_REGION, ROOT_REALM, ConflictKind, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.segment import Placed, Segment
 
 
 class FoundRegions(msgspec.Struct, frozen=True, array_like=True, tag=31):
@@ -71,6 +72,15 @@ class SettleChanges(msgspec.Struct, frozen=True, array_like=True, tag=49):
 
 class MergeByName(msgspec.Struct, frozen=True, array_like=True, tag=50):
     """From here on a late change takes back those of its own names, and not all of its directory: rows differ by it."""
+
+
+class Uncover(msgspec.Struct, frozen=True, array_like=True, tag=51):
+    """Bytes that missing ones cover were copied to a segment, and are those of their files again."""
+
+    realm: RealmId
+    seen: LogIndex  # when they were read: one that has changed since is passed over
+    segment: Segment
+    pieces: tuple[Placed, ...]
 
 
 class SettleConflict(msgspec.Struct, frozen=True, array_like=True, tag=41):

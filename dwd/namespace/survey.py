@@ -138,7 +138,12 @@ def _missing(state: State, result: Survey) -> Iterator[None]:
 
 
 def _held(state: State, result: Survey) -> Iterator[None]:
-    """Bytes that a change has laid over live as long as it may be taken back."""
+    """Bytes that a change has laid over live as long as it may be taken back; so do those under missing ones."""
+    for _, raw in state.store.range(*keys.table(b"c")):
+        extent = records.EXTENT.decode(raw)
+        if not extent.inline:
+            result.live[extent.segment] += extent.length
+        yield
     for _, raw in state.store.range(*keys.table(b"L")):
         for extent in merge_rows.held(merge_rows.CHANGE.decode(raw)):
             result.live[extent.segment] += extent.length

@@ -26,6 +26,7 @@ from dwd.model.trace import TRACE, Active
 from dwd.model.units import MIB
 from dwd.namespace.commands import Command, OpenSession, Operation, Relocate, SetXattr, StoreData
 from dwd.namespace.outcomes import Outcome, Refused
+from dwd.namespace.region_commands import Uncover
 from dwd.services.consensus.lead import ANYBODYS
 from dwd.services.metadata.convoys import Convoys
 
@@ -335,4 +336,6 @@ def _bytes_of(operation: Operation) -> int:
         return _LEAST_BYTES + len(operation.value)
     if type(operation) is Relocate:
         return _LEAST_BYTES + _ROW_BYTES * len(operation.moves)
+    if type(operation) is Uncover:
+        return _LEAST_BYTES + _ROW_BYTES * len(operation.pieces)
     return 8 * _LEAST_BYTES

@@ -31,7 +31,7 @@ from dwd.namespace.comparing import Verdict
 from dwd.namespace.policies import effective, strongest
 from dwd.namespace.promising import is_given_up
 from dwd.namespace.records import RegionRecord
-from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
+from dwd.namespace.sessions import WITH_COVERING, WITH_MISSING_BYTES, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
@@ -140,7 +140,7 @@ class Way:
         Raises DwError: they cannot be had now, or have no room here; nothing is left of them.
         """
         payload, reply = await self.fetch(length, request)
-        if reply.lacking and not all_nodes_are(self.metadata.state, WITH_MISSING_BYTES):
+        if reply.lacking and not all_nodes_are(self.metadata.state, WITH_COVERING):
             raise Unreachable(f"region {self.region} cannot give some bytes, and a node here is too old to note that")
         return Stored(await self.keep(length, wanted, payload), reply.lacking or ())
 

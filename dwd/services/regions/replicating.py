@@ -21,6 +21,7 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_mending import RegionMender
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
 from dwd.services.regions.region_syncing import RegionSyncer
+from dwd.services.regions.region_uncovering import Uncovering
 from dwd.services.segments.segments import Segments
 from dwd.services.timing.beats import next_beat
 
@@ -87,6 +88,7 @@ class Replicating:
                 nursery.start_soon(self._confirm)
                 nursery.start_soon(self._settle)
                 nursery.start_soon(self._merge_by_name)
+                nursery.start_soon(Uncovering(self._metadata, self._segments, self._space, self._ways).run)
                 while True:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
@@ -130,9 +132,15 @@ class Replicating:
     def _is_followed(self, region: RegionRecord) -> bool:
         return region.id != self._metadata.state.volume.region and region.standing is RegionStanding.ACTIVE
 
-    async def _follow(self, region: RegionId, followed: _Followed) -> None:
+    def _way(self, region: RegionId, followed: _Followed) -> Way:
         parts = (self._metadata, self._segments, self._space, self._calls, followed.progress)
-        way = Way(region, *parts, partial(self._rate, region))
+        return Way(region, *parts, partial(self._rate, region))
+
+    def _ways(self) -> Mapping[RegionId, Way]:
+        return {region: self._way(region, one) for region, one in self._followed.items()}
+
+    async def _follow(self, region: RegionId, followed: _Followed) -> None:
+        way = self._way(region, followed)
         with followed.scope:
             async with trio.open_nursery() as nursery:
                 record = region_rows.find_region(self._metadata.state, region)

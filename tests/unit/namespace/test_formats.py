@@ -99,6 +99,7 @@ from dwd.namespace.region_commands import (
     SettleChanges,
     SettleConflict,
     SpendToken,
+    Uncover,
 )
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.namespace.witnessing import WITNESSED, WitnessedRecord
@@ -206,6 +207,7 @@ OPERATIONS: list[Operation] = [
     GiveWay(RealmId(17), 4, RegionId(2)),
     SettleChanges(),
     MergeByName(),
+    Uncover(RealmId(17), LogIndex(8), SEGMENT, (Placed(FILE, 4096, 200, 100),)),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
@@ -335,7 +337,7 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden = pinned("commands_v1.15.txt")
+    golden = pinned("commands_v1.16.txt")
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:

@@ -21,6 +21,7 @@ def test_layout_is_pinned() -> None:
     assert keys.entry(inode, 0x0A, b"\xffn") == b"D" + RAW + b"\0\0\0\0\0\0\0\x0a\xffn"
     assert keys.xattr(inode, b"user.a") == b"X" + RAW + b"user.a"
     assert keys.extent(inode, 256) == b"E" + RAW + b"\0\0\0\0\0\0\1\0"
+    assert keys.covered(inode, 256) == b"c" + RAW + b"\0\0\0\0\0\0\1\0"
     assert keys.inline(inode) == b"B" + RAW
     assert keys.segment(segment) == b"S" + RAW
     assert keys.garbage(segment) == b"G" + RAW

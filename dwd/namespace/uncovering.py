@@ -1,0 +1,40 @@
+"""Covered bytes become those of their file again, when the write that is missing over them will not come (ADR 31).
+
+Rules: it is a write of the home like any other, and is shipped: whoever has that write, or has it back, gets these
+bytes in its place. It is passable, for the home before may be lost for good, and nothing is to wait for it.
+"""
+
+from msgspec.structs import replace
+
+from dwd.model.segment import Placed
+from dwd.namespace import covering, files, outbox, region_rows
+from dwd.namespace.commands import FileData, StoreData
+from dwd.namespace.outcomes import Done
+from dwd.namespace.records import RealmRecord
+from dwd.namespace.region_commands import Uncover
+from dwd.namespace.state import State
+
+
+def may_uncover(state: State, realm: RealmRecord) -> bool:
+    """Whether this region says what its files have: as the home, or as the last region with data."""
+    if realm.merges:
+        return False
+    return not realm.closed if realm.home == state.volume.region else not region_rows.has_copy_abroad(state)
+
+
+def uncover(state: State, op: Uncover) -> Done:
+    """Lay those that are covered as they were when they were read; the value counts them."""
+    realm = region_rows.realms(state).get(op.realm)
+    pieces = op.pieces if realm is not None and may_uncover(state, realm) else ()
+    still = (one for one in pieces if _is_as_read(state, op, one))
+    data = StoreData(op.segment, tuple(FileData(one.inode, ((one.offset, one.length, one.at),)) for one in still))
+    done = files.store_data(state, data)
+    if done.inodes and realm is not None and realm.home == state.volume.region:
+        outbox.append(state, data, realm.id, passable=True)
+    return replace(done, value=len(data.files))
+
+
+def _is_as_read(state: State, op: Uncover, piece: Placed) -> bool:
+    found = covering.covered(state, piece.inode, piece.offset, piece.offset + 1)
+    is_same = any(one.length == piece.length and one.changed <= op.seen for _, one in found)
+    return is_same and region_rows.realm_of(state, piece.inode) == op.realm

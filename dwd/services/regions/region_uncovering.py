@@ -1,0 +1,132 @@
+"""A new home gives files the promised bytes back that missing ones cover, on the node that leads (ADR 31).
+
+Rules: the write that is missing is better, so it is asked for first: of the home before, if that answers, and of every
+third region with data, which is waited for. With that one it may have been acknowledged; without, it never was.
+"""
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model.errors import DwError, SegmentLost
+from dwd.model.ids import InodeNumber
+from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.region import RealmId, RegionId
+from dwd.model.segment import Extent, Placed
+from dwd.namespace import covering, missing, region_rows
+from dwd.namespace.policies import effective, strongest
+from dwd.namespace.records import RealmRecord
+from dwd.namespace.region_commands import Uncover
+from dwd.namespace.repacking import Move, bounded
+from dwd.namespace.uncovering import may_uncover
+from dwd.services.files.space import SpaceKeeper
+from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.region_mending import RegionMender
+from dwd.services.regions.region_pulling import Way
+from dwd.services.segments.segments import Segments, new_buffer
+from dwd.services.timing.beats import next_beat
+
+_log = logging.getLogger("dwd")
+_LOOK_S: Final = 1.0
+_REST_S_MAX: Final = 60.0
+_ROWS: Final = 256  # files, or extents of one, looked at in one turn of the loop
+
+
+@attrs.frozen
+class Uncovering:
+    """One task. `ways`: to the regions that are followed."""
+
+    metadata: Metadata
+    segments: Segments
+    space: SpaceKeeper
+    ways: Callable[[], Mapping[RegionId, Way]]
+
+    async def run(self) -> None:
+        """Until cancelled. What fails is tried ever more rarely: health tells of the files as long as it takes."""
+        state, rest_s = self.metadata.state, _LOOK_S
+        while True:
+            await next_beat(_LOOK_S)
+            realms = region_rows.realms(state).values() if covering.is_any(state) else ()
+            due = [one for one in realms if self._is_due(one)]
+            tried = [await self._try(realm) for realm in due]
+            if any(tried):
+                await trio.sleep(rest_s)
+            rest_s = min(2 * rest_s, _REST_S_MAX) if any(tried) else _LOOK_S
+
+    def _is_due(self, realm: RealmRecord) -> bool:
+        """A third region gives bytes only when it knows who is the home now."""
+        state = self.metadata.state
+        two = {state.volume.region, realm.former}
+        thirds = (one for one in region_rows.regions(state) if one.has_data and one.id not in two)
+        return may_uncover(state, realm) and all(one.id in self.ways() and one.acked >= realm.reached for one in thirds)
+
+    async def _try(self, realm: RealmRecord) -> bool:
+        """Says whether it has any."""
+        if not await self._next(realm.id, (InodeNumber(0), 0)):
+            return False
+        with suppress(DwError):
+            for way in list(self.ways().values()):
+                record = region_rows.find_region(self.metadata.state, way.region)
+                if record is not None and record.has_data and not (way.region == realm.former and way.progress.problem):
+                    await RegionMender(way).mend()
+            place = (InodeNumber(0), 0)
+            while moves := await self._next(realm.id, place):
+                await self._uncover(realm.id, moves)
+                place = moves[-1].number, moves[-1].offset + 1
+        return True
+
+    async def _next(self, realm: RealmId, place: tuple[InodeNumber, int]) -> Sequence[Move]:
+        """From a file and an offset on, what one segment takes at most; none: there is no more."""
+        after = InodeNumber(max(0, place[0] - 1))
+        while True:
+            await trio.lowlevel.checkpoint()
+            files = [number for number, _ in missing.files_after(self.metadata.state, after, _ROWS)]
+            moves = bounded(self._covered(realm, files, place), self.segments.protection).moves
+            if moves or not files:
+                return moves
+            after = files[-1]
+
+    def _covered(self, realm: RealmId, files: Sequence[InodeNumber], place: tuple[InodeNumber, int]) -> Iterator[Move]:
+        state = self.metadata.state
+        for number in files:
+            its = missing.realm_of(state, number)
+            if its is None or its.id != realm:
+                continue
+            page = list(covering.covered(state, number, place[1] if number == place[0] else 0, FILE_BYTES_MAX, _ROWS))
+            yield from (Move(number, offset, extent) for offset, extent in page)
+            if len(page) == _ROWS:
+                return
+
+    async def _uncover(self, realm: RealmId, moves: Sequence[Move]) -> None:
+        """What cannot be read keeps nothing else from coming back."""
+        state, default = self.metadata.state, self.segments.protection
+        seen, at = state.volume.changed, 0
+        wanted = strongest((effective(state, number, default) for number in {one.number for one in moves}), default)
+        buffer, pieces = new_buffer(sum(one.extent.length for one in moves)), []
+        for move in moves:
+            with suppress(SegmentLost):
+                buffer[at : at + move.extent.length] = await self._read(move.extent)
+                pieces.append(Placed(move.number, move.offset, move.extent.length, at))
+                at += move.extent.length
+        if not pieces:
+            return
+        with self.space.room_for(at):
+            segment = await self.segments.write(self.metadata.new_segment_id(), buffer, at, wanted)
+        named = partial(self.segments.in_flight.discard, segment.id)
+        done = await self.metadata.perform(Uncover(realm, seen, segment, tuple(pieces)), named)
+        for number in sorted({inode.number for inode in done.inodes}):
+            _log.warning("a write to inode %d never came from its lost home: what stood there before is back", number)
+
+    async def _read(self, extent: Extent) -> bytes:
+        """Raises SegmentLost."""
+        if extent.inline:
+            return extent.data
+        segment = self.metadata.state.find_segment(extent.segment)
+        if segment is None:
+            raise SegmentLost("it was written over meanwhile")
+        return bytes(await self.segments.read(segment, extent.at, extent.length))
