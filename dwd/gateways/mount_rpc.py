@@ -361,7 +361,7 @@ class MountConnection:
                 self._answer(frame.correlation, changed(outcome if isinstance(outcome, Refused) else _NOT_AT_HOME))
                 return
             reply = wire.Stored(outcome.inodes, self._services.space.room().available)
-            if changes(request.files) and self._services.levels.is_far(outcome):
+            if changes(request.files) and not is_sent and self._services.levels.is_far(outcome):
                 self._start(frame, self._answer_far(outcome, reply))
             elif request.durable:
                 self._answer_durable(frame.correlation, reply)

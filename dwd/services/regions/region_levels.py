@@ -33,6 +33,7 @@ from dwd.ports import SteadyClock
 from dwd.services.timing.delays import DELAYS
 
 WAIT_S_MAX: Final = 25.0  # less than a mount waits for an answer
+_REPLACED: Final = "another region has become its home: what was done here may not count"
 _NO_ROW: Final = LogIndex(0)
 _LOOKED_AT_MAX: Final = 1000  # rows of the outbox, once: some ten milliseconds
 
@@ -45,7 +46,7 @@ class Levels:
     clock: SteadyClock
     target: LagTarget = attrs.field(factory=LagTarget)
     _heard: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _with_bytes: LogIndex | None = attrs.field(default=None, init=False)  # the last that holds up others; None: unknown
+    _with_bytes: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last that holds up others
     _followed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last command that was looked at
     _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # up to here some may not have been
     _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # by those that were
@@ -71,6 +72,7 @@ class Levels:
         index = self.state.index
         if index != self._followed + 1:
             self._missed = LogIndex(index - 1)
+            self._look_back()
         self._followed = index
         for inode in outcome.inodes if isinstance(outcome, Done) else ():
             self._changed[inode.realm] = index
@@ -97,7 +99,7 @@ class Levels:
         """Whether what was done must be in other regions before it is answered."""
         if not self.state.volume.region or isinstance(outcome, Refused):
             return False
-        return self._realm(outcome) is not None or self._lags()
+        return bool(self._realms(outcome)) or self._lags()
 
     def is_eventual(self, files: Iterable[FileData]) -> bool:
         """Whether the leader's disk is enough for these bytes: nothing here says that they will be refused, or wait."""
@@ -127,64 +129,73 @@ class Levels:
             return
         raise Unreachable(f"it is done here, and other regions lag by more than {self.target.seconds:g} s")
 
-    def _realm(self, outcome: Done) -> RealmRecord | None:
-        """The realm of a change, if that must be in other regions: it is in one."""
-        for number in {inode.realm for inode in outcome.inodes}:
-            realm = region_rows.realms(self.state).get(number)
-            if realm is not None and is_changed_here(self.state, realm) and is_promised(realm):
-                return realm
-        return None
+    def _realms(self, outcome: Done) -> list[RealmRecord]:
+        """Those of a change that want it in other regions: bytes of several files come together."""
+        found = map(region_rows.realms(self.state).get, {inode.realm for inode in outcome.inodes})
+        promised = (one for one in found if one is not None and is_promised(one))
+        return [one for one in promised if is_changed_here(self.state, one) or not one.merges]
 
     async def reached(self, outcome: Done) -> None:
-        """Return when enough regions have it. Raises Unreachable: that is not known in time, or not any more."""
-        realm = self._realm(outcome)
-        if realm is None:
+        """Return when enough regions have what was done here.
+
+        Raises Unreachable: that is not known in time, or not any more.
+        """
+        realms = self._realms(outcome)
+        if not realms:
             await self._within_bound()
             return
         index = max(inode.changed for inode in outcome.inodes)
         row = outbox.find(self.state, index)
         own = index if row is not None and names_bytes(row.operation) else _NO_ROW
-        await self.kept(realm, outbox.last(self.state), own)
+        if not all(is_changed_here(self.state, one) for one in realms):  # it is asked again, or was heard just now
+            raise Unreachable(_REPLACED)
+        await self._kept(realms, outbox.last(self.state), own)
 
-    async def kept(self, realm: RealmRecord, index: LogIndex, own: LogIndex = _NO_ROW) -> None:
-        """Return when our outbox up to a row is in as many regions as a realm wants. Raises Unreachable, likewise.
+    async def kept(self, realm: RealmRecord, index: LogIndex) -> None:
+        """Return when our outbox up to a row is in as many regions as a realm wants. Raises Unreachable, likewise."""
+        await self._kept((realm,), index, _NO_ROW)
 
-        `own`: the row whose bytes are what is to be answered. Who votes for a later epoch may have passed them by.
-        """
-        if self._with_bytes is None:
-            self._with_bytes = self._found_with_bytes()
+    async def _kept(self, realms: Collection[RealmRecord], index: LogIndex, own: LogIndex) -> None:
+        """`own`: the row whose bytes are to be answered. Who votes for a later epoch may have passed them by."""
+        if index > self._followed:
+            self._look_back()
         with_bytes = max(own, min(index, self._with_bytes))
         with trio.move_on_after(WAIT_S_MAX), DELAYS.during("region", self._last()):
             while True:
-                heard, now = self._heard, region_rows.realms(self.state)[realm.id]
-                if not now.merges and self._is_replaced(realm, now):
-                    raise Unreachable("another region has become its home: what was done here may not count")
-                if own and not now.merges and now.epoch != realm.epoch:
-                    raise Unreachable("its home was chosen anew meanwhile: it is not known where these bytes are")
-                if not is_promised(now) or (self.holds(now) and self._is_kept(now, index, with_bytes)):
+                heard, now = self._heard, [self._still(one, own) for one in realms]
+                if all(self.holds(one) and self._is_kept(one, index, with_bytes) for one in now if is_promised(one)):
                     return
                 await heard.wait()
         raise Unreachable("it is done here, and not known to be in as many regions as `dwd geo level` says")
+
+    def _still(self, before: RealmRecord, own: LogIndex) -> RealmRecord:
+        """A realm as it is now. Raises Unreachable: no word of others can make a change of then count."""
+        now = region_rows.realms(self.state)[before.id]
+        if not now.merges and self._is_replaced(before, now):
+            raise Unreachable(_REPLACED)
+        if own and not now.merges and now.epoch != before.epoch:
+            raise Unreachable("its home was chosen anew meanwhile: it is not known where these bytes are")
+        return now
 
     def _is_replaced(self, before: RealmRecord, now: RealmRecord) -> bool:
         """Whether another region has taken our place: others say that they have our changes, and pass them over."""
         is_told = is_promised(now) and has_given_way(self.state, now)
         return is_told or (now.home, now.reached) != (before.home, before.reached)
 
-    def _found_with_bytes(self) -> LogIndex:
-        """The last that held up others before this daemon began; one of the last rows, if none of these did.
+    def _look_back(self) -> None:
+        """Find the last that holds up others among the rows that nobody told of; of too many, any may.
 
         A region that has just taken over has none, and must not wait for bytes that the lost home would have to have.
         """
-        start, end = keys.table(b"F")
+        start, end = keys.outbox(LogIndex(self._followed + 1)), keys.table(b"F")[1]
         for _ in range(_LOOKED_AT_MAX):
             row = self.state.store.last(start, end)
             if row is None:
-                return LogIndex(0)
+                return
             end = row[0]
             if holds_up(OUTBOX.decode(row[1])):
                 break
-        return LogIndex(keys.number_of(end))
+        self._with_bytes = LogIndex(keys.number_of(end))
 
     def _last(self) -> str:
         """The name of the one that has the least of what happened here."""
