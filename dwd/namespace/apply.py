@@ -165,7 +165,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return _dispatch_regions(state, operation)
 
 
-def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: PLR0911 - one line a command
+def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901, PLR0911, PLR0912 - one line a command
     match operation:
         case commands.Replicate():
             return replicating.replicate(state, operation, _dispatch)

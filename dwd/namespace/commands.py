@@ -363,6 +363,7 @@ class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=35):
     entries: tuple[Shipped, ...]
     upto: LogIndex
     everywhere: LogIndex = LogIndex(0)  # what all regions with data have of it: a witness keeps nothing up to there
+    says_passable: bool = False  # an older daemon logs every entry as one that is not
 
 
 class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):

@@ -17,13 +17,14 @@ from dwd.model.inode import Inode
 from dwd.model.region import RegionId
 from dwd.model.segment import NOWHERE
 from dwd.namespace import keys, merging, outbox, records, region_rows
-from dwd.namespace.commands import StoreData
+from dwd.namespace.commands import FileData, StoreData
 from dwd.namespace.merge_rows import is_unsettled
 from dwd.namespace.queries import extents_within
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
 
 SETTLED: Final = LogIndex(0)  # as a moment: files of active-active realms of which all regions have every change
+NOW: Final = LogIndex(1 << 62)  # as a moment: whatever stands there
 _LACKING_MAX: Final = 256  # pieces of one segment: each may make two more ranges in the command that is logged
 
 Span: TypeAlias = tuple[int, int]  # (start, length)
@@ -123,11 +124,11 @@ def _same_upto(state: State, inode: Inode, moment: LogIndex) -> LogIndex:
     return next((LogIndex(index - 1) for index, _ in outbox.shipped(state, moment, 1, 1)), state.volume.changed)
 
 
-def rest(given: Iterable[Span], length: int) -> tuple[Span, ...]:
+def rest(parts: Iterable[Span], length: int) -> tuple[Span, ...]:
     """What lies between these parts of so many bytes. If that is too many pieces, the last reaches to the end."""
     lacking: list[Span] = []
     position = 0
-    for start, count in (*sorted(given), (length, 0)):
+    for start, count in (*sorted(parts), (length, 0)):
         if position < start and len(lacking) == _LACKING_MAX - 1:
             return (*lacking, (position, length - position))
         if position < start:
@@ -144,6 +145,26 @@ def without(data: StoreData, lacking: Sequence[Span]) -> StoreData:
     ordered = sorted(lacking)
     files = (replace(file, ranges=tuple(parted(file.ranges, ordered))) for file in data.files)
     return replace(data, files=tuple(files)) if lacking else data
+
+
+def given(files: Iterable[FileData], lacking: Sequence[Span]) -> tuple[FileData, ...]:
+    """Those parts of their ranges that came, if these parts of the segment did not."""
+    return _parts(files, sorted(lacking), came=True)
+
+
+def not_given(files: Iterable[FileData], lacking: Sequence[Span]) -> tuple[FileData, ...]:
+    """The other parts, each with its place in the segment."""
+    return _parts(files, sorted(lacking), came=False)
+
+
+def _parts(files: Iterable[FileData], lacking: Sequence[Span], *, came: bool) -> tuple[FileData, ...]:
+    return tuple(
+        FileData(file.number, ((offset, length, whole[2] + offset - whole[0]),))
+        for file in files
+        for whole in file.ranges
+        for offset, length, at in parted([whole], lacking)
+        if (at != NOWHERE) == came
+    )
 
 
 def parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[Span]) -> Iterator[tuple[int, int, int]]:

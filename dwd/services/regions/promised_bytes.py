@@ -40,6 +40,12 @@ async def may_be_elsewhere(state: State, realm: RealmRecord) -> bool:
     return await _is_any(state, lambda _, its: its.id == realm.id)
 
 
+def may_count_elsewhere(state: State, home: RegionId) -> bool:
+    """Whether small writes of a home may be acknowledged that no other region with data has: by a witness's word."""
+    has_witness = any(one.witness and one.is_present for one in region_rows.regions(state))
+    return has_witness and any(one.home == home and is_promised(one) for one in region_rows.realms(state).values())
+
+
 async def _is_any(state: State, matters: Callable[[InodeNumber, RealmRecord], bool]) -> bool:
     after = InodeNumber(0)
     while True:

@@ -25,17 +25,17 @@ from dwd.model.protection import Protection
 from dwd.model.region import LagTarget, RealmId, RegionId
 from dwd.model.segment import Segment
 from dwd.model.units import MIB, NS_PER_S
-from dwd.namespace import merging, missing, region_rows
-from dwd.namespace.commands import Replicate, Shipped, StoreData
+from dwd.namespace import merging, missing, region_rows, witnessing
+from dwd.namespace.commands import FileData, Replicate, Shipped, StoreData
 from dwd.namespace.comparing import Verdict
 from dwd.namespace.policies import effective, strongest
 from dwd.namespace.promising import is_given_up
 from dwd.namespace.records import RegionRecord
-from dwd.namespace.sessions import WITH_COVERING, WITH_MISSING_BYTES, all_nodes_are
+from dwd.namespace.sessions import WITH_COVERING, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
-from dwd.services.regions.promised_bytes import hold_up_word
+from dwd.services.regions.promised_bytes import hold_up_word, may_count_elsewhere
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.wire.peer_messages import PeerDone
 from dwd.wire.region_messages import AskFeed, Feed, FetchFiles, FetchSegment, SegmentBytes, TellAcked
@@ -116,10 +116,11 @@ class Stored:
 
     segment: Segment
     lacking: Sequence[missing.Span] = ()  # parts of it that the other region could not give
+    beneath: tuple[FileData, ...] = ()  # later bytes of those, which are laid first: the missing ones cover them
 
     def named_by(self, data: StoreData) -> StoreData:
         """That command, as it is logged here."""
-        return missing.without(replace(data, segment=self.segment), self.lacking)
+        return StoreData(self.segment, (*self.beneath, *missing.without(data, self.lacking).files))
 
 
 @attrs.frozen
@@ -142,7 +143,25 @@ class Way:
         payload, reply = await self.fetch(length, request)
         if reply.lacking and not all_nodes_are(self.metadata.state, WITH_COVERING):
             raise Unreachable(f"region {self.region} cannot give some bytes, and a node here is too old to note that")
-        return Stored(await self.keep(length, wanted, payload), reply.lacking or ())
+        beneath: tuple[FileData, ...] = ()
+        if reply.lacking and isinstance(request, FetchFiles) and may_count_elsewhere(self.metadata.state, self.region):
+            payload, beneath = await self._with_later(request, payload, reply.lacking)
+        return Stored(await self.keep(length, wanted, payload), reply.lacking or (), beneath)
+
+    async def _with_later(
+        self, request: FetchFiles, payload: bytes, lacking: Sequence[missing.Span]
+    ) -> tuple[bytes, tuple[FileData, ...]]:
+        """Of a whole sync, which passes commands by: what stands there now is no older than any that was acknowledged.
+
+        Returns the payload with such bytes where it had none, and which these are.
+        """
+        asked = missing.not_given(request.files, lacking)
+        later, reply = await self.fetch(request.length, replace(request, files=asked, moment=missing.NOW))
+        came = missing.given(asked, reply.lacking or ())
+        both = bytearray(payload)
+        for _, length, at in (one for file in came for one in file.ranges):
+            both[at : at + length] = later[at : at + length]
+        return bytes(both), came
 
     async def fetch(self, length: int, request: FetchSegment | FetchFiles) -> tuple[bytes, SegmentBytes]:
         """So many bytes, and what it says of them. Raises DwError."""
@@ -316,7 +335,7 @@ class RegionPuller:
         """Once it is on its way, its segments are in flight until the outcome is known, whether or not we wait."""
         await self._metadata.catch_up()  # a backlog may come faster than the state store's disk takes it
         entries = tuple(map(self._ours, effect.entries))
-        operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere)
+        operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere, says_passable=True)
         named = [self._stored.pop(entry.index).segment for entry in effect.entries if entry.index in self._stored]
         try:
             await self._metadata.perform(operation, partial(self._land, named))
@@ -386,7 +405,7 @@ class RegionPuller:
             if await hold_up_word(state, self._region, self._progress.lost_there) or is_given_up(state, self._region):
                 await trio.sleep(_GIVEN_UP_S)
             elif record is not None and not record.torn and record.applied > self._told:
-                passes = region_rows.is_witness(state) and all_nodes_are(state, WITH_MISSING_BYTES)
+                passes = region_rows.is_witness(state) and witnessing.passes(state, record)
                 word, self._told = TellAcked(record.applied, self._other_homes(), passes), record.applied
                 await self._metadata.barrier()
                 return word

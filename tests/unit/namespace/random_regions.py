@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex, VolumeId, inode_number
 from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.segment import Placed
 from dwd.namespace import region_rows
 from dwd.namespace.commands import (
     FileData,
@@ -35,6 +36,7 @@ from dwd.namespace.region_commands import (
     SettleChanges,
     SettleConflict,
     SpendToken,
+    Uncover,
 )
 from tests.unit.namespace.volume import DIRECTORY, FILE, Volume
 
@@ -62,6 +64,7 @@ def region_operations(volume: Volume, draw: random.Random) -> list[Operation]:
         Confirm(),
         SettleChanges(),
         MergeByName(),
+        Uncover(RealmId(0), volume.state.index, volume.segment(b"x"), (Placed(number, 0, 1, 0),)),
         SettleConflict(number),
         SpendToken(draw.choice([b"1", b"2", b"3"]) * 32, draw.choice([b"a", b"b"])),
         Acked(region, LogIndex(draw.randint(0, 400))),

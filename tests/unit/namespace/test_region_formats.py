@@ -56,5 +56,5 @@ def test_what_differs_from_before() -> None:
     assert differing("records_v1.7.txt", "records_v1.8.txt") == {"j", "P-former"}
     assert differing("records_v1.8.txt", "records_v1.9.txt") == {"m"}
     assert differing("commands_v1.14.txt", "commands_v1.15.txt") == {"Replicate"}
-    assert differing("commands_v1.15.txt", "commands_v1.16.txt") == {"Uncover"}
+    assert differing("commands_v1.15.txt", "commands_v1.16.txt") == {"Uncover", "Replicate"}
     assert differing("records_v1.9.txt", "records_v1.10.txt") == {"w", "F"}

@@ -101,18 +101,34 @@ async def test_after_the_home_gave_up_a_segment(level: GeoLevel, autojump_clock:
 
 
 async def test_right_after_a_whole_sync(autojump_clock: MockClock) -> None:
-    """During which the file was written again. Names go on with the witness: nothing waits for the lost home."""
+    """During which the file was cut off. Names go on with the witness: nothing waits for the lost home."""
     async with _regions() as regions:
         regions.write(0, b"FIRST")
 
         async def change() -> None:
-            regions.write(0, b"LATER")
+            regions.home.site.do(SetAttributes(regions.file, size=0))
 
         await _pair(regions).sync_while(change)
         assert regions.heir.site.read(regions.file) == b"?????ytes"
         assert await regions.lose_the_home() == b"old bytes"
         async with pulling(regions.world):
             assert await regions.heir.make(b"named")
+
+
+async def test_what_counted_by_the_witness_alone(autojump_clock: MockClock) -> None:
+    """And was written over during a whole sync: what the other had before is older, so it keeps what is later."""
+    async with _regions() as regions:
+        regions.world.lost = {regions.heir.site.region}
+        async with pulling(regions.world):
+            assert await regions.home.change(StoreData(None, (FileData(regions.file, (), ((0, b"SMALL"),)),)))
+        regions.world.lost.clear()
+
+        async def change() -> None:
+            regions.write(1, b"new")
+
+        await _pair(regions).sync_while(change)
+        assert await _pair(regions).seen() == b"?????ytes"
+        assert await regions.lose_the_home() == b"SnewLytes"
 
 
 async def test_during_a_whole_sync(autojump_clock: MockClock) -> None:
@@ -205,7 +221,7 @@ async def test_they_go_with_their_file(autojump_clock: MockClock) -> None:
 async def test_each_byte_is_the_last_that_came(
     seed: int, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
-    """Whatever is written and cut off, with its bytes or without. Only where the file never had any, some are missing."""
+    """Whatever is written and cut off, with its bytes or without. They stay missing where the file had none."""
     monkeypatch.setattr(region_uncovering, "_ROWS", 2)
     draw, expected = random.Random(seed), list(b"old bytes")
     hole = -1

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import permutations
 from pathlib import Path
 from typing import Final
 
@@ -10,14 +11,17 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import GeoLevel
 from dwd.namespace import region_rows, witnessing
-from dwd.namespace.commands import FileData, SetAttributes, StoreData
+from dwd.namespace.commands import FileData, Replicate, SetAttributes, StoreData
+from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import next_realm, shown
+from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Acked
+from dwd.namespace.state import State
 from dwd.namespace.strays import to_keep
-from dwd.services.regions import region_pulling
 from dwd.services.regions.inheriting import Heir
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.region_levels import Levels
@@ -183,7 +187,7 @@ async def test_the_old_home_keeps_a_file_whose_bytes_the_new_one_misses(autojump
 
 async def test_an_older_witness_counts_as_before(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
     """It would vote for a home that lacks what follows the write."""
-    monkeypatch.setattr(region_pulling, "all_nodes_are", lambda *_: False)
+    monkeypatch.setattr(witnessing, "all_nodes_are", lambda *_: False)
     async with _one_is_lost(fails_over=False) as (world, files):
         home = next(iter(world.regions.values()))
         assert await home.make(b"before")
@@ -191,3 +195,91 @@ async def test_an_older_witness_counts_as_before(monkeypatch: pytest.MonkeyPatch
         assert not await home.make(b"behind")
         world.lost.clear()
         assert await home.make(b"again")
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+async def test_a_witness_that_was_older_counts_as_an_older_one(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, is_replayed: bool
+) -> None:
+    """While it keeps what it logged then: it takes the write for one that is not passable, and would vote so."""
+    async with _one_is_lost(fails_over=False) as (world, files):
+        home, other, witness = world.regions.values()
+        keep = witnessing.keep
+
+        def keep_as_then(state: State, origin: RegionRecord, op: Replicate) -> Done:
+            entries = tuple(replace(one, passable=False) for one in op.entries)
+            done = keep(state, origin, Replicate(op.region, op.after, entries, op.upto, op.everywhere))
+            now = region_rows.find_region(state, origin.id)
+            assert now is not None
+            region_rows.put_region(state, now if is_replayed else replace(now, marks=now.marks[:1]))
+            return done
+
+        with monkeypatch.context() as older:
+            older.setattr(witnessing, "keep", keep_as_then)
+            older.setattr(witnessing, "all_nodes_are", lambda *_: is_replayed)
+            assert await _write(home, files[b"near"], 0, b"NEW")
+            await trio.sleep(5)
+        assert not await home.make(b"behind")
+        world.lost.clear()
+        assert await home.make(b"again")
+        await trio.sleep(10)
+        world.lost = {other.site.region}
+        assert await _write(home, files[b"near"], 0, b"new")
+        assert await home.make(b"named")
+        world.lost = {home.site.region}
+        await Heir(other.metadata, other.calls, home.site.region).inherit([witness.site.region], passing=True)
+        assert other.site.find(b"named") is not None
+
+
+async def test_a_witness_stands_by_its_word_while_a_node_joins_it(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    """Of one that was never started no version is known."""
+    async with _one_is_lost() as (world, files):
+        home, other, _ = world.regions.values()
+        assert await _write(home, files[b"near"], 0, b"NEW")
+        assert await home.make(b"named")
+        monkeypatch.setattr(witnessing, "all_nodes_are", lambda *_: False)
+        assert await _write(home, files[b"near"], 0, b"new")
+        await trio.sleep(1)
+        world.lost = {home.site.region}
+        await trio.sleep(60)
+        assert other.holds
+        assert other.site.find(b"named") is not None
+
+
+async def test_a_node_that_caught_up_by_a_snapshot_knows_what_holds_up(autojump_clock: MockClock) -> None:
+    """Nobody tells it of those commands."""
+    async with _one_is_lost() as (world, files):
+        home = next(iter(world.regions.values()))
+        assert await home.make(b"before")
+        home.site.write(files[b"far"], 0, b"NEW")
+        assert not await home.make(b"behind")
+
+
+async def test_a_write_to_files_of_two_realms_waits_for_both(autojump_clock: MockClock) -> None:
+    """Whichever of them is the stricter."""
+    async with _one_is_lost(fails_over=False) as (world, files):
+        home = next(iter(world.regions.values()))
+        both = StoreData(None, tuple(FileData(number, (), ((0, b"!"),)) for number in files.values()))
+        for levels in permutations((GeoLevel.QUORUM, GeoLevel.STRONG)):
+            for realm, level in zip(list(region_rows.realms(home.site.state).values()), levels, strict=True):
+                await home.metadata.perform(replace(shown(realm), level=level))
+            assert not await home.change(both)
+
+
+async def test_nothing_is_acknowledged_once_another_home_is_known(autojump_clock: MockClock) -> None:
+    """Not to a mount that asks again, nor if that was heard between a change and the wait for it."""
+    async with _one_is_lost() as (world, files):
+        home, other, _ = world.regions.values()
+        done = await home.metadata.perform(
+            StoreData(home.site.segment(b"NEW"), (FileData(files[b"far"], ((3, 3, 0),)),))
+        )
+        assert await home.make(b"named")
+        world.lost = {home.site.region}
+        await trio.sleep(60)
+        ship(other.site, home.site)
+        assert other.site.read(files[b"far"]) == b"old???"
+        assert home.levels.is_far(done)
+        with pytest.raises(Unreachable, match="another region has become its home"):
+            await home.levels.reached(done)
