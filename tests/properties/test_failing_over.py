@@ -1,12 +1,12 @@
 """Fail-over: whatever is late, lost or cut off, one region acknowledges at a time, and nothing acknowledged goes.
 
 Regions with real states and clocks of different pace stand, vote, take over, and are started again, at any moment; the
-links between them are cut one way or both. What decides is the code that decides in a daemon.
+links between them are cut one way or both, and bytes that were written over may be gone before they are shipped. What decides is the code that decides in a daemon.
 """
 
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 
 import attrs
 import pytest
@@ -14,18 +14,21 @@ from msgspec.structs import replace
 
 from dwd.geo.counting import is_kept, majority
 from dwd.geo.leases import HELD_NS, LEASE_NS, Lease, Words, may_stand_by, why_not
-from dwd.model.ids import LogIndex
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import ROOT_REALM, GeoLevel, RegionId
+from dwd.model.segment import Placed
 from dwd.model.units import NS_PER_S
-from dwd.namespace import outbox, realms, region_rows, witnessing
-from dwd.namespace.commands import Replicate
+from dwd.namespace import covering, missing, outbox, realms, region_rows, witnessing
+from dwd.namespace.commands import Replicate, Shipped, StoreData
 from dwd.namespace.outcomes import Done
 from dwd.namespace.passing import holds_up, names_bytes, passed
 from dwd.namespace.promising import ballot, is_given_up, is_known, latest
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import Acked, Ballot, CastVote, EndVoting, Promise
+from dwd.namespace.region_commands import Acked, Ballot, CastVote, EndVoting, Promise, Uncover
 from tests.unit.namespace.sites import Site, enter, found, parcel, sync
+from tests.unit.services.regions.region_world import begin
 
 HISTORIES = int(os.environ.get("DWFS_HISTORIES", "150"))
 STEPS = 400
@@ -42,8 +45,8 @@ class Region:
     lease: Lease = attrs.field(factory=Lease)
     votes: dict[int, set[RegionId]] = attrs.field(factory=dict)  # for us, by epoch
     with_bytes: LogIndex = NOTHING  # the last command that holds up others
-    # Each: home since when, and of a write in which epoch; index; the last whose bytes it needs; name.
-    pending: list[tuple[tuple[LogIndex, int], LogIndex, LogIndex, bytes]] = attrs.field(factory=list)
+    # Each: home since when, and of a write in which epoch; index; the last whose bytes it needs; name; what was written.
+    pending: list[tuple[tuple[LogIndex, int], LogIndex, LogIndex, bytes, bytes]] = attrs.field(factory=list)
 
     @property
     def id(self) -> RegionId:
@@ -60,30 +63,44 @@ class Region:
         """Whether it takes itself for the home."""
         return self.realm.home == self.id
 
+    @property
+    def missing(self) -> set[InodeNumber]:
+        """Files with a name, of which bytes are missing."""
+        files = missing.files_after(self.site.state, InodeNumber(0), 0)
+        return {number for number, _ in files if missing.realm_of(self.site.state, number) is not None}
+
 
 class World:
     """Regions, and messages on their way: each is something that may be done at any time, twice, or never."""
 
-    def __init__(self, draw: random.Random) -> None:
+    def __init__(self, draw: random.Random, *, gives_up: bool) -> None:
+        """`gives_up`: files are written over more often, and homes keep no bytes that were."""
         self.draw = draw
+        self.gives_up = gives_up
         self.time = 0  # ns, of nobody's clock
         first = found()
         sites = [first]
-        for number in range(draw.choice([2, 2, 3, 4, 4])):
-            is_witness = number > 0 and draw.random() < 0.5
+        for number in range(draw.choice([2, 2, 3] if gives_up else [2, 2, 3, 4, 4])):
+            is_witness = number > 0 and draw.random() < (0.8 if gives_up else 0.5)
             sites.append(enter(f"r{number + 2}", sites, witness=is_witness))
         self.regions = {one.region: Region(one, draw.uniform(1, LEASE_NS / HELD_NS)) for one in sites}
         self.flying: list[tuple[RegionId, RegionId, Callable[[], None]]] = []
         self.cut: set[tuple[RegionId, RegionId]] = set()
         self.slow: set[RegionId] = set()  # they fetch nothing for a while
-        self.acknowledged: dict[bytes, bool] = {}  # by name: whether there were bytes
+        self.acknowledged: dict[bytes, bytes] = {}  # by name, its last bytes: later ones are greater
+        self.alone: set[bytes] = set()  # bytes that were acknowledged while nobody voted
+        self.gone: set[bytes] = set()  # bytes that some region did not get
+        self.uncovered = 0
         self.takeovers = 0
         self.passed = 0  # writes that were inherited without their bytes
         self.names = 0
         realm = shown(region_rows.realms(first.state)[ROOT_REALM])
         first.do(replace(realm, level=GeoLevel.QUORUM, voters=tuple(self.regions)))
+        if gives_up:
+            self.acknowledged[b"0"] = b"000000"
+            first.write(first.make(b"0").number, 0, b"000000")
         for other in sites[1:]:
-            self.pull(self.regions[other.region], self.regions[first.region])
+            begin(first, other)
 
     def now(self, one: Region) -> int:
         """As its clock has it."""
@@ -169,13 +186,27 @@ class World:
         if len(votes) < majority(len(one.realm.voters)) or one.realm.epoch >= asked.epoch:
             return
         one.votes.clear()
+        with_data = sum(not region_rows.is_witness(each.site.state) for each in self.regions.values())
+        if one.missing and not one.is_home and with_data > 2:
+            return  # as may_be_elsewhere() has it
         taken = replace(shown(one.realm), home=one.id, epoch=asked.epoch, closed=False)
         if isinstance(one.site.outcome(taken), Done):
             self.takeovers += 1
-            for name, has_bytes in self.acknowledged.items():
+            self.uncover(one)
+            for name, last in self.acknowledged.items():
                 inode = one.site.find(name)
                 assert inode is not None, f"{name!r} was acknowledged, and region {one.id} took over without it"
-                assert not has_bytes or one.site.read(inode.number) == name
+                found = one.site.read(inode.number)
+                assert not last or (found.isdigit() and found >= last), f"{name!r} had {last!r}, and has {found!r}"
+
+    def uncover(self, one: Region) -> None:
+        """What a new home does, when the one before does not answer."""
+        site = one.site
+        for number in sorted(one.missing):
+            for offset, extent in list(covering.covered(site.state, number, 0, FILE_BYTES_MAX)):
+                copy = site.segment(site.written[extent.segment][extent.at : extent.at + extent.length])
+                pieces = (Placed(number, offset, extent.length, 0),)
+                self.uncovered += site.do(Uncover(ROOT_REALM, site.state.index, copy, pieces)).value
 
     def inherit(self, one: Region, home: Region, *, passing: bool = False) -> None:
         """What witnesses have of the home's commands, up to the first that needs bytes, or that is not passable."""
@@ -217,17 +248,21 @@ class World:
         self.names += 1
         name = b"%d" % self.names
         inode = one.site.make(name)
-        own = NOTHING
-        if self.draw.random() < 0.4:
-            if self.acknowledged and self.draw.random() < 0.3:  # with the same bytes: either write may be what counts
-                name = self.draw.choice(list(self.acknowledged))
-                inode = one.site.find(name) or inode
-            one.site.write(inode.number, 0, name)
+        if self.draw.random() >= 0.4:
+            one.pending.append(((one.realm.reached, 0), one.site.state.index, one.with_bytes, name, b""))
+            return
+        written = [known for known, last in self.acknowledged.items() if last and one.site.find(known)]
+        is_again = bool(written) and self.draw.random() < (0.8 if self.gives_up else 0.3)
+        if is_again:
+            name = self.draw.choice(written)
+            inode = one.site.find(name) or inode
+        for turn in range(2 if is_again and self.gives_up else 1):
+            content = b"%05d%d" % (self.names, turn)
+            one.site.write(inode.number, 0, content)
             own, row = one.site.state.index, outbox.find(one.site.state, one.site.state.index)
             if row is not None and holds_up(row):
                 one.with_bytes = own
-        since = (one.realm.reached, one.realm.epoch if own else 0)
-        one.pending.append((since, one.site.state.index, max(own, one.with_bytes), name))
+            one.pending.append(((one.realm.reached, one.realm.epoch), own, own, name, content))
 
     def acknowledge(self, one: Region) -> None:
         """As Levels has it: enough voters have it, and the lease holds; where nobody votes, at once."""
@@ -238,12 +273,14 @@ class World:
         others = [record for record in region_rows.regions(state) if record.id in self.others(one)]
         data, witnesses = ([r.acked for r in others if r.witness == kind] for kind in (False, True))
         for entry in list(one.pending):
-            since, index, with_bytes, name = entry
+            since, index, with_bytes, name, content = entry
             if since not in {(one.realm.reached, 0), (one.realm.reached, one.realm.epoch)}:
                 one.pending.remove(entry)  # it was lost, and is the home again
             elif not is_leased or is_kept(index, with_bytes, data, witnesses, strong=False):
                 one.pending.remove(entry)
-                self.acknowledged[name] = with_bytes == index or self.acknowledged.get(name, False)
+                self.alone |= set() if is_leased else {content}
+                kept = content if is_leased or content not in self.gone else b""  # a daemon would wait for a majority
+                self.acknowledged[name] = max(kept, self.acknowledged.get(name, b""))
 
     def pull(self, one: Region, other: Region) -> None:
         """Have some of what another has, by a whole sync if it must be."""
@@ -259,8 +296,22 @@ class World:
                 sync(other.site, one.site)
         else:
             sent = parcel(other.site, one.site, self.draw.randint(1, 9))
-            upto = sent.entries[-1].index if sent.entries else sent.after
-            self.send(other, one.id, lambda: self.apply(one, other, replace(sent, upto=upto)))
+            entries = sent.entries if is_witness else tuple(self.as_given(other, sent.entries))
+            upto = entries[-1].index if entries else sent.after
+            self.send(other, one.id, lambda: self.apply(one, other, replace(sent, entries=entries, upto=upto)))
+
+    def as_given(self, origin: Region, entries: Iterable[Shipped]) -> Iterator[Shipped]:
+        """Up to the first whose bytes are gone, as they may be whenever it is asked: it comes without them."""
+        for entry in entries:
+            row = outbox.find(origin.site.state, entry.index)
+            segment = row.operation.segment if row is not None and isinstance(row.operation, StoreData) else None
+            is_dead = segment is not None and origin.site.state.find_segment(segment.id) is None
+            content = origin.site.written[segment.id] if segment is not None and is_dead else b""
+            if content and self.gives_up and content not in self.alone:
+                self.gone.add(content)
+                yield passed(entry)
+                return
+            yield entry
 
     def apply(self, one: Region, other: Region, sent: Replicate) -> None:
         """What came, and say so."""
@@ -269,6 +320,9 @@ class World:
         record = region_rows.find_region(one.site.state, other.id)
         if record is None or is_given_up(one.site.state, other.id):
             return
+        if one.realm.home == other.id and one.missing - other.missing:
+            self.slow |= {one.id} if self.gives_up else set()  # so that the home may be lost meanwhile
+            return  # as hold_up_word() has it
 
         def acked() -> None:
             other.site.do(Acked(one.id, record.applied))
@@ -329,22 +383,32 @@ class World:
         return one.lease.holds(one.realm.epoch, self.others(one), self.now(one))
 
 
-def test_one_acknowledges_and_nothing_goes() -> None:
-    """In every history; and some of them have what this is about."""
-    takeovers = acknowledged = passed_by = 0
-    for seed in range(HISTORIES):
-        world = World(random.Random(seed))
+def _histories(count: int, *, gives_up: bool) -> Iterator[World]:
+    for seed in range(count):
+        world = World(random.Random(seed), gives_up=gives_up)
         for _ in range(STEPS):
             try:
                 world.step()
             except AssertionError as error:
                 raise AssertionError(f"history {seed}: {error}") from error
+        yield world
+
+
+def test_one_acknowledges_and_nothing_goes() -> None:
+    """In every history; and some of them have what this is about."""
+    takeovers = acknowledged = passed_by = 0
+    for world in _histories(HISTORIES, gives_up=False):
         passed_by += world.passed
         takeovers += world.takeovers
         acknowledged += len(world.acknowledged)
     assert takeovers > HISTORIES / 2
     assert acknowledged > HISTORIES
     assert passed_by > HISTORIES / 20
+
+
+def test_missing_bytes_cost_none_that_were_acknowledged() -> None:
+    """Every new home has those, or later ones; some only because they were kept under the missing ones."""
+    assert sum(world.uncovered for world in _histories(HISTORIES // 3, gives_up=True)) > 0
 
 
 @pytest.mark.parametrize(("after", "expected"), [(HELD_NS - 1, True), (HELD_NS, False)])
