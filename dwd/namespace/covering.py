@@ -22,7 +22,7 @@ from dwd.namespace.state import State
 def is_wanted(state: State, inode: Inode) -> bool:
     """Whether missing bytes that are laid in a file cover what stands there."""
     realm = region_rows.realms(state).get(inode.realm)
-    return realm is not None and is_promised(realm) and not realm.merges and all_nodes_are(state, WITH_COVERING)
+    return realm is not None and is_promised(realm) and all_nodes_are(state, WITH_COVERING)
 
 
 def is_any(state: State) -> bool:

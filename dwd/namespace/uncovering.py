@@ -16,10 +16,12 @@ from dwd.namespace.state import State
 
 
 def may_uncover(state: State, realm: RealmRecord) -> bool:
-    """Whether this region says what its files have: as the home, or as the last region with data."""
-    if realm.merges:
-        return False
-    return not realm.closed if realm.home == state.volume.region else not region_rows.has_copy_abroad(state)
+    """Whether this region alone says what its files have: as the home, or as the last region with data."""
+    return not realm.closed if _is_only_writer(state, realm) else not region_rows.has_copy_abroad(state)
+
+
+def _is_only_writer(state: State, realm: RealmRecord) -> bool:
+    return realm.home == state.volume.region and not realm.merges
 
 
 def uncover(state: State, op: Uncover) -> Done:
@@ -29,7 +31,7 @@ def uncover(state: State, op: Uncover) -> Done:
     still = (one for one in pieces if _is_as_read(state, op, one))
     data = StoreData(op.segment, tuple(FileData(one.inode, ((one.offset, one.length, one.at),)) for one in still))
     done = files.store_data(state, data)
-    if done.inodes and realm is not None and realm.home == state.volume.region:
+    if done.inodes and realm is not None and _is_only_writer(state, realm):
         outbox.append(state, data, realm.id, passable=True)
     return replace(done, value=len(data.files))
 

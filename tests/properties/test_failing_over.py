@@ -1,7 +1,8 @@
 """Fail-over: whatever is late, lost or cut off, one region acknowledges at a time, and nothing acknowledged goes.
 
 Regions with real states and clocks of different pace stand, vote, take over, and are started again, at any moment; the
-links between them are cut one way or both, and bytes that were written over may be gone before they are shipped. What decides is the code that decides in a daemon.
+links between them are cut one way or both, and bytes that were written over may be gone before they are shipped.
+What decides is the code that decides in a daemon.
 """
 
 import os
@@ -45,7 +46,7 @@ class Region:
     lease: Lease = attrs.field(factory=Lease)
     votes: dict[int, set[RegionId]] = attrs.field(factory=dict)  # for us, by epoch
     with_bytes: LogIndex = NOTHING  # the last command that holds up others
-    # Each: home since when, and of a write in which epoch; index; the last whose bytes it needs; name; what was written.
+    # Each: home since when, and of a write in which epoch; index; the last whose bytes it needs; name; content.
     pending: list[tuple[tuple[LogIndex, int], LogIndex, LogIndex, bytes, bytes]] = attrs.field(factory=list)
 
     @property

@@ -11,13 +11,16 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.model.region import GeoLevel, RegionStanding
+from dwd.model.region import GeoLevel, RealmMode, RegionStanding
 from dwd.model.segment import NOWHERE
 from dwd.namespace import keys, missing
-from dwd.namespace.commands import FileData, ForgetSegments, Reap, SetAttributes, StoreData, Transfer, Unlink
+from dwd.namespace.commands import FileData, ForgetSegments, Reap, Replicate, SetAttributes, StoreData, Transfer, Unlink
 from dwd.namespace.passing import passed
+from dwd.namespace.realms import shown
 from dwd.services.regions import region_uncovering
-from tests.unit.namespace.sites import Site, enter, found, parcel, ship, sync
+from dwd.wire.region_messages import AskFeed
+from tests.unit.namespace.sites import Site, cursor, enter, found, parcel, ship, sync
+from tests.unit.namespace.volume import STEP_NS
 from tests.unit.services.regions.region_world import Region, World, pulling, running
 from tests.unit.services.regions.test_missing_bytes import Pair
 
@@ -248,3 +251,31 @@ async def test_each_byte_is_the_last_that_came(
             regions.heir.site.check()
         assert await regions.lose_the_home() == bytes(max(0, one) for one in expected)
         assert not _keeps_any(regions.heir.site)
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_where_all_regions_write(seed: int, autojump_clock: MockClock) -> None:
+    """They are back when the other is removed. Changes that are taken back meanwhile leave every count right."""
+    draw, pair = random.Random(seed), Pair()
+    home, away = pair.home.site, pair.away.site
+    quiet = home.make(b"quiet").number
+    for number in (quiet, pair.file):
+        home.write(number, 0, b"old bytes")
+    home.do(replace(shown(pair.home.realm), mode=RealmMode.ACTIVE_ACTIVE, level=GeoLevel.QUORUM))
+    ship(home, away)
+    home.write(quiet, 0, b"NEW")
+    for turn in range(12):
+        for site in draw.choices((home, away), k=2):
+            site.state.volume.clock += draw.randrange(5) * STEP_NS
+            site.write(pair.file, draw.randrange(9), bytes([65 + turn]) * draw.randint(1, 5))
+        for origin, site in draw.sample([(pair.away, home), (pair.home, away)], 2 if turn == 11 else 1):
+            after = cursor(site, origin.site)
+            entries = tuple(map(passed, (await origin.feeding.feed(site.region, AskFeed(after, 0))).entries))
+            site.do(Replicate(origin.site.region, after, entries, entries[-1].index if entries else after))
+            site.check()
+    assert away.read(quiet) == b"??? bytes"
+    await pair.away.stand(pair.home, RegionStanding.REMOVED)
+    with trio.move_on_after(20):
+        await pair.away.replicating().run()
+    assert away.read(quiet) == b"old bytes"
+    away.check()
