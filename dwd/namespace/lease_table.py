@@ -14,7 +14,7 @@ class LeaseTable:
     def __init__(self, records: Iterable[LeaseRecord]) -> None:
         self.by_id: dict[LeaseId, LeaseRecord] = {}
         self.recalled: set[LeaseId] = set()
-        self._revoked: dict[LeaseId, SessionId] = {}
+        self.revoked: dict[LeaseId, SessionId] = {}
         self.named = 0  # inodes, by all leases together
         self._naming: dict[InodeNumber, tuple[LeaseId, ...]] = {}
         self._ranges: list[tuple[InodeNumber, LeaseId]] = []  # by their first numbers; no two overlap
@@ -40,7 +40,7 @@ class LeaseTable:
 
     def is_fenced(self, session: SessionId) -> bool:
         """Whether a session has lost a write lease, and has not returned it yet."""
-        return session in self._revoked.values()
+        return session in self.revoked.values()
 
     def put(self, record: LeaseRecord) -> None:
         """Keep a lease, or how it stands now: whose it is and what it covers never change."""
@@ -52,7 +52,7 @@ class LeaseTable:
         else:
             self.recalled.discard(record.id)
         if record.standing is LeaseStanding.REVOKED:
-            self._revoked[record.id] = record.session
+            self.revoked[record.id] = record.session
 
     def _index(self, record: LeaseRecord) -> None:
         self.named += len(record.numbers)
@@ -70,7 +70,7 @@ class LeaseTable:
             return
         self.named -= len(record.numbers)
         self.recalled.discard(lease)
-        self._revoked.pop(lease, None)
+        self.revoked.pop(lease, None)
         for number in record.numbers:
             if others := tuple(one for one in self._naming.pop(number) if one != lease):
                 self._naming[number] = others

@@ -9,7 +9,7 @@ Bounds: _LEASES_MAX leases and _INODES_MAX inodes; the oldest leases are returne
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import attrs
@@ -72,6 +72,7 @@ class Leases:
         self._of: dict[InodeNumber, Lease] = {}  # the newest that covers it
         self._shown: dict[InodeNumber, float] = {}  # of those that are covered: until when the kernel has attributes
         self._until = -math.inf
+        self._owed: dict[LeaseId, float] = {}  # are being returned, and may be write leases: until when they stand
 
     def __len__(self) -> int:
         """How many are held."""
@@ -115,6 +116,11 @@ class Leases:
             return None
         lease.used = self.clock()
         return lease
+
+    @property
+    def may_be_fenced(self) -> bool:
+        """Whether one that is being returned may be revoked: until it is back, the log refuses all that is foreseen."""
+        return bool(self._owed) and min(self._owed.values()) <= self.clock()
 
     def made(self, lease: Lease) -> None:
         """The next number of a lease has an inode."""
@@ -209,11 +215,22 @@ class Leases:
     def remove(self, lease: Lease) -> list[InodeNumber]:
         """One is relied on no more. Returns the inodes that are not covered now."""
         del self._held[lease.id]
+        if lease.writes:
+            self._owed[lease.id] = self._until
         covered = (*lease.named, *map(InodeNumber, lease.made))
         numbers = [number for number in covered if self._of.get(number) is lease]
         for number in numbers:
             del self._of[number]
         return numbers
+
+    def owe(self, lease: LeaseId) -> None:
+        """One is asked back whose grant never came here."""
+        self._owed[lease] = -math.inf
+
+    def returned(self, ids: Iterable[LeaseId]) -> None:
+        """The daemon has these back."""
+        for one in ids:
+            self._owed.pop(one, None)
 
     def renewed(self, asked_at: float) -> None:
         """All that are held stood when the daemon was asked, or later."""

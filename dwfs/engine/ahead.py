@@ -179,6 +179,8 @@ class Ahead:
 
     def _foresee_leased(self, operation: NamespaceOperation) -> Done | None:
         leases = self._coherence.leases
+        if leases.may_be_fenced:
+            return None
         if not isinstance(operation, MakeNode):
             touched = self._foresight.touched(operation)
             return self._foresee(operation) if touched and all(map(leases.to_write, touched)) else None

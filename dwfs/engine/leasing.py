@@ -82,6 +82,7 @@ class Leasing:
         self._grants = False  # the daemon knows of leases
         self._refused_until = -math.inf
         self._is_taking = False
+        self._early: set[LeaseId] = set()  # recalled while a grant was on its way, which may be theirs
         self._returning: set[LeaseId] = set()
         self._ended: list[_Ended] = []  # no task has them yet
         self._to_ask, self._to_return = trio.Event(), trio.Event()
@@ -123,7 +124,12 @@ class Leasing:
                 self._end(lease)
                 if lease.writes:
                     self._leases.wishes.lost(lease.named, self._leases.clock())
-            elif one not in self._returning and not self._is_taking:  # else its grant may be on its way
+            elif one in self._returning:
+                continue
+            elif self._is_taking:
+                self._early.add(one)
+            else:
+                self._leases.owe(one)
                 self._have_returned(_Ended(one))
 
     # Asking
@@ -177,8 +183,12 @@ class Leasing:
 
     def _granted(self, wish: TakeLease, asked_at: float, asked: Asked, call: Call) -> None:
         self._is_taking = False
-        if not isinstance(granted := call.reply, Leased):
-            return
+        if isinstance(call.reply, Leased):
+            self._accept(wish, call.reply, asked_at, asked)
+        early, self._early = self._early, set()
+        self.recalled(sorted(early))
+
+    def _accept(self, wish: TakeLease, granted: Leased, asked_at: float, asked: Asked) -> None:
         if wish.writes:
             self._leases.wishes.lost(set(wish.numbers) - set(granted.numbers), self._leases.clock())
         if granted.id and self._coherence.exclusive:
@@ -235,6 +245,7 @@ class Leasing:
         while await self._is_unanswered(ReturnLeases(ids)):  # noqa: ASYNC110 - nothing tells when it answers again
             await trio.sleep(_FAILED_S)
         self._returning.difference_update(ids)
+        self._leases.returned(ids)
 
     async def _is_unanswered(self, returning: ReturnLeases) -> bool:
         try:

@@ -201,6 +201,7 @@ class Mounts:
             mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
             mount.takes_grants, mount.takes_logged = hello.takes_grants, hello.takes_logged
             mount.takes_lasting = hello.takes_lasting
+            self.recalling.look()
             return mount, self._welcome(mount)
 
     @property

@@ -105,7 +105,7 @@ class Recalling:
         self._wait(obstacles, go_on)
 
     def look(self) -> None:
-        """Leases have been recalled, or have ended."""
+        """Leases have been recalled, or have ended; or a holder is back."""
         self._changed.set()
 
     def heard_of(self, session: SessionId) -> None:
@@ -185,11 +185,11 @@ class Recalling:
         return ids
 
     def _tell_holders(self) -> None:
-        """At each look anew: a holder may have been away."""
+        """At each look anew: a holder may have been away. Also of what is revoked: it may never have heard of that."""
         table = leases.table(self._metadata.state)
         self._recalls = {lease: self._recalls.get(lease) or _Recall() for lease in table.recalled}
         by_holder: dict[SessionId, list[LeaseId]] = {}
-        for lease in sorted(table.recalled):
+        for lease in sorted(table.recalled | table.revoked.keys()):
             by_holder.setdefault(table.by_id[lease].session, []).append(lease)
         for session, ids in by_holder.items():
             self._holders.tell(session, LeasesRecalled(tuple(ids)))

@@ -71,13 +71,11 @@ class World:
         """What the daemon has of a file."""
         return self.client.volume.read(number)
 
-    def welcome(self, *, exclusive: bool, orphans: tuple[InodeNumber, ...] = ()) -> None:
+    def welcome(self, *, exclusive: bool, orphans: tuple[InodeNumber, ...] = (), grants: bool = False) -> None:
         """A connection comes up."""
         room, seed = self.client.available, self.client.volume.state.volume.seed
-        welcome = Welcome(
-            PROTOCOL_VERSION, VolumeId(b"v" * 16), Epoch(1), exclusive, orphans, room, lends=True, seed=seed
-        )
-        self.listener.welcomed(welcome)
+        about = (PROTOCOL_VERSION, VolumeId(b"v" * 16), Epoch(1), exclusive, orphans, room)
+        self.listener.welcomed(Welcome(*about, lends=True, seed=seed, leases=grants))
 
 
 async def _introduced(client: FakeClient, options: MountOptions, nursery: trio.Nursery) -> World:

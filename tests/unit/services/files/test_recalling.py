@@ -127,6 +127,18 @@ async def test_a_silent_holder_is_waited_out(
     assert LEASE_TERM_S < least_s - 0.01 <= await node.removed_after() < least_s + 0.5
 
 
+async def test_who_comes_back_is_told_what_was_revoked(autojump_clock: trio.testing.MockClock, node: Node) -> None:
+    """It may not know that it has that lease, and all that it foresees is refused until it returns it."""
+    lease = node.hold(writes=True)
+    node.remove()
+    await node.removed_after()
+    await trio.sleep(1)
+    node.told.clear()
+    node.recalling.look()
+    await trio.sleep(60)
+    assert node.told == [(A, LeasesRecalled((lease,)))]
+
+
 async def test_one_that_is_still_sending_has_a_minute(
     autojump_clock: trio.testing.MockClock, node: Node, nursery: trio.Nursery
 ) -> None:
