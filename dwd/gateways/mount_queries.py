@@ -12,6 +12,7 @@ from dwd.model.ids import ROOT, InodeNumber, SessionId
 from dwd.namespace import queries
 from dwd.namespace.commands import FileData
 from dwd.namespace.outcomes import Done, Outcome
+from dwd.namespace.realms import is_read_only
 from dwd.wire import messages as wire
 
 _NUMBER: Final = attrgetter("number")
@@ -43,7 +44,8 @@ def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.Entry
         case wire.Lookup(parent=parent, name=name):
             return wire.Found(queries.lookup(state, parent, name))
         case wire.GetInode(number=number):
-            return wire.Found(state.find_inode(number))
+            inode = state.find_inode(number)
+            return wire.Found(inode, inode is not None and is_read_only(state, inode))
         case wire.ReadDirectory():
             return wire.EntryRows(*queries.list_rows(state, query.number, query.cookie, query.entries_max))
         case wire.GetXattr(number=number, name=name):

@@ -84,6 +84,12 @@ def is_taken_here(state: State, realm: RealmRecord) -> bool:
     return not (region_rows.is_copied(state, realm) or region_rows.is_witness(state))
 
 
+def is_read_only(state: State, inode: Inode) -> bool:
+    """Whether its home is elsewhere, and changes of it are neither taken here nor sent there."""
+    realm = region_rows.realms(state).get(inode.realm) if state.volume.region else None
+    return realm is not None and not (realm.forwards or is_changed_here(state, realm))
+
+
 def is_changed_here(state: State, realm: RealmRecord) -> bool:
     """Whether what users of this region change in it goes through our own outbox."""
     return realm.home == state.volume.region or realm.mode is RealmMode.ACTIVE_ACTIVE

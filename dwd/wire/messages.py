@@ -245,6 +245,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
     """An inode, or None: no such name, or no such inode."""
 
     inode: Inode | None
+    read_only: bool = False  # said to a GetInode: its home is another region, to which changes are not sent
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=34):

@@ -81,6 +81,8 @@ class Files:
         is_member: Callable[[int], bool] = lambda _: True,
     ) -> int:
         """Open a file; `is_member`: as for mode_to_set()."""
+        if flags & os.O_ACCMODE != os.O_RDONLY and self._inodes.was_read_only(number):
+            await self._inodes.get_to_write(number)
         if flags & os.O_TRUNC:
             await self._truncate_at_open(number, privileged=privileged, is_member=is_member)
         fh = self.opened(number, flags, opener)
@@ -123,7 +125,7 @@ class Files:
         """Take bytes into memory, or further if the file is synchronous."""
         handle = self._handles.file(fh)
         self._hint_error(handle)
-        inode = await self._inodes.get(handle.number)
+        inode = await self._inodes.get_to_write(handle.number)
         spell = self._coherence.spell
         is_known = 0 < handle.spell == spell  # to the kernel: how long the file is
         if handle.append and not is_known:

@@ -35,6 +35,7 @@ class Inodes:
         self._dirty = dirty
         self.cache = InodeCache()
         self._told: dict[InodeNumber, Inode] = {}  # the last answers to get(), cached or not
+        self._read_only: set[InodeNumber] = set()  # those of them of which it said so
         self.forgotten = 0  # how often all was forgotten: what was kept elsewhere since before is void as well
 
     async def get(self, number: InodeNumber) -> Inode:
@@ -52,7 +53,8 @@ class Inodes:
         while inode is None:
             asked = self.asking()
             had_some = self._dirty.get(number) is not None
-            answer = expect(await self._client.call(GetInode(number)), Found).inode
+            found = expect(await self._client.call(GetInode(number)), Found)
+            answer = found.inode
             if answer is None:
                 raise NamespaceRefusal(errno.ESTALE, f"inode {number} is gone")
             if had_some and asked.landings != self._dirty.landings:
@@ -61,9 +63,23 @@ class Inodes:
             inode = self.cache.newest(answer)
         self._told.pop(number, None)
         self._told[number] = inode
+        (self._read_only.add if found.read_only else self._read_only.discard)(number)
         if len(self._told) > _TOLD_MAX:
-            del self._told[next(iter(self._told))]
+            oldest = next(iter(self._told))
+            del self._told[oldest]
+            self._read_only.discard(oldest)
         return inode
+
+    async def get_to_write(self, number: InodeNumber) -> Inode:
+        """The same of a file that is to be written to. Raises NamespaceRefusal(EROFS), too: its home is elsewhere."""
+        inode = await self.get(number)
+        if number in self._read_only and not self._coherence.exclusive:
+            raise NamespaceRefusal(errno.EROFS)
+        return inode
+
+    def was_read_only(self, number: InodeNumber) -> bool:
+        """A guess, as last_told() is."""
+        return number in self._read_only
 
     def last_told(self, number: InodeNumber) -> Inode | None:
         """An inode as it was at some time: good for a guess, and never for an answer."""
@@ -150,6 +166,7 @@ class Inodes:
         """Nothing that is known may be relied on."""
         self.cache.clear()
         self._told.clear()
+        self._read_only.clear()
         self.cache.changes += 1  # answers to what was asked before are told from later ones
         self.forgotten += 1
 

@@ -1,5 +1,6 @@
 """Changes where the home is not, and changes that are answered when other regions have them."""
 
+import errno
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -69,6 +70,22 @@ def test_a_mount_that_was_alone_at_home_sees_what_is_forwarded(two: tuple[Site, 
     with (here / "log").open("ab") as log:
         log.write(b"three")
     assert wait_until_same(here, there)["log"][-1] == b"one two three"
+
+
+def test_a_write_is_refused_when_the_home_has_moved_since_the_open(two: tuple[Site, Site]) -> None:
+    """Only its close told of it, which few programs look at."""
+    home, away = two
+    here = home.mount()
+    durably(here / "log", b"one")
+    with (here / "log").open("ab", 0) as log:
+        away.ask("region promote")
+        wait_until(lambda: not home.ask("status")["mounts"][0]["exclusive"], "nothing is held back", 20)
+        wait_until(lambda: home.ask("geo ls")["realms"][0]["home"] == "away", "the old home hears of it", 30)
+        with pytest.raises(OSError, match=os.strerror(errno.EROFS)):
+            log.write(b"refused")
+        home.ask("region promote")
+        log.write(b" two")
+    assert (here / "log").read_bytes() == b"one two"
 
 
 def test_reads_at_level_strong(two: tuple[Site, Site]) -> None:

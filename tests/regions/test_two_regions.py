@@ -56,6 +56,7 @@ def test_a_tree_is_there(two: tuple[Site, Site]) -> None:
         (there / "new").touch,
         (there / "a/small").unlink,
         lambda: (there / "a").rename(there / "z"),
+        partial(os.open, there / "a/small", os.O_WRONLY | os.O_APPEND),  # `echo >>` does not look at what close says
     ):
         with pytest.raises(OSError, match=os.strerror(errno.EROFS)):
             change()

@@ -128,7 +128,14 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/FORMATS.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.14.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.15.txt").read_text().splitlines()
+
+
+def test_what_was_said_before_files_were_read_only() -> None:
+    """A daemon of then says it of none; all else is said as it was."""
+    before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (14, 15))
+    old = {wire.decode_answer(bytes.fromhex(line.removeprefix("Found "))) for line in set(before) - set(now)}
+    assert old == {wire.Found(INODE, read_only=False), wire.Found(None, read_only=False)}
 
 
 def test_what_was_said_before_answers_lasted() -> None:
