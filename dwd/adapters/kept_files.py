@@ -1,10 +1,11 @@
 """DATA/unshipped: what this region had changed and another never had, when that became the home of it.
 
 unshipped/REALM-EPOCH-HOME/path...    plain files, at their paths; a folder in the making has `.new` behind it
+unshipped/REALM-EPOCH-HOME.txt    at the old home: modes, owners and names of all that it had changed
 unshipped/region-N-differed-DIGEST/path...    the same of files that a comparison has found to differ from the home's
 
 Rules: a folder appears whole, by one rename, its files durable before. What an operator does with it is his affair:
-this program never deletes it.
+this program deletes it only when he says so.
 """
 
 import os
@@ -19,6 +20,7 @@ from dwd.model.shown import shown_name
 
 FOLDER: Final = "unshipped"
 _NEW: Final = ".new"
+_NOTES: Final = ".txt"
 
 
 class KeptFiles:
@@ -38,7 +40,7 @@ class KeptFiles:
             found = list(self._path.iterdir())
         except OSError:  # there are none, or an operator has just taken them away
             return ()
-        return sorted(shown_name(os.fsencode(one)) for one in found if one.suffix != _NEW)
+        return sorted(shown_name(os.fsencode(one)) for one in found if one.suffix not in {_NEW, _NOTES})
 
     def begin(self, name: str) -> None:
         """A new folder, in the place of one that was broken off. Raises StoreFailed."""
@@ -48,12 +50,13 @@ class KeptFiles:
         except OSError as error:
             raise _failed(self._path, error) from error
 
-    def append(self, name: str, path: bytes, content: bytes) -> None:
-        """Add bytes to the end of a file of it. Raises StoreFailed."""
+    def append(self, name: str, path: bytes, offset: int, content: bytes) -> None:
+        """Add bytes to a file of it; from its end up to `offset` is a hole. Raises StoreFailed."""
         try:
             file = self._inside(name, path)
             file.parent.mkdir(parents=True, exist_ok=True)
             with file.open("ab") as opened:
+                opened.truncate(offset)
                 opened.write(content)
         except OSError as error:
             raise _failed(self._path, error) from error
@@ -64,6 +67,14 @@ class KeptFiles:
             link = self._inside(name, path)
             link.parent.mkdir(parents=True, exist_ok=True)
             link.symlink_to(os.fsdecode(target))
+        except OSError as error:
+            raise _failed(self._path, error) from error
+
+    def note(self, name: str, text: str) -> None:
+        """Write down beside it what its files do not show. Raises StoreFailed."""
+        try:
+            (self._path / (name + _NOTES)).write_text(text, encoding="utf-8")
+            sync_file(self._path / (name + _NOTES))
         except OSError as error:
             raise _failed(self._path, error) from error
 

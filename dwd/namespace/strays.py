@@ -4,9 +4,10 @@ Before a whole sync puts the new home's rows in their place, whoever drives it c
 state that does not change meanwhile (a snapshot).
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.inode import Inode
 from dwd.namespace import keys, outbox, records, region_rows
 from dwd.namespace.commands import MakeNode, SetAttributes, Shippable, StoreData
 from dwd.namespace.outbox import OutboxRecord
@@ -35,11 +36,20 @@ def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:
     has_witness = any(one.witness for one in region_rows.regions(state))
     if realm.strays_are_ours and not has_witness and outbox.reaches_back(state, realm.stray):
         numbers = {number for _, row in unshipped(state, realm) for number in _written(row.operation)}
-        found = (state.find_inode(number) for number in numbers)
+        found: Iterable[Inode | None] = map(state.find_inode, numbers)
     else:
-        found = (records.INODE.decode(raw) for _, raw in state.store.range(*keys.table(b"I")))
-    files = (inode for inode in found if inode is not None and inode.links and not inode.is_directory)
-    return {inode.number for inode in files if inode.realm == realm.id and inode.changed > realm.stray}
+        found = changed_since(state, realm)
+    return {inode.number for inode in found if inode and _is_stray(inode, realm) and not inode.is_directory}
+
+
+def changed_since(state: State, realm: RealmRecord) -> Iterator[Inode]:
+    """All of a realm that has changed here since we had no more than its new home: directories, too."""
+    every = (records.INODE.decode(raw) for _, raw in state.store.range(*keys.table(b"I")))
+    return (inode for inode in every if _is_stray(inode, realm))
+
+
+def _is_stray(inode: Inode, realm: RealmRecord) -> bool:
+    return realm.stray is not None and inode.links > 0 and inode.realm == realm.id and inode.changed > realm.stray
 
 
 def _written(operation: Shippable) -> tuple[InodeNumber, ...]:

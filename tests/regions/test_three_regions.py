@@ -40,7 +40,7 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
     one.serve()  # cut off still, so it takes itself for the home
     one.wire.mend()
     wait_until_same(there, here, 60)
-    (kept,) = (one.data / "unshipped").iterdir()
+    (kept,) = (one.data / "unshipped").glob("*/")
     found = {str(path.relative_to(kept)): path.read_bytes() for path in kept.rglob("*") if path.is_file()}
     assert found == {"d0/40": b"never shipped", "only-here": b"never shipped either"}
     (listed,) = one.ask("region ls")["unshipped"]

@@ -5,7 +5,9 @@ So it is with files that a comparison has found to differ, for the home may be t
 """
 
 import logging
-from collections.abc import Collection, Sequence
+import stat
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Final, Protocol
 
 import attrs
@@ -15,20 +17,25 @@ from blake3 import blake3
 from dwd.model.errors import NoSpace
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId, RegionId
+from dwd.model.shown import shown_name
 from dwd.model.units import MIB
-from dwd.namespace import region_rows
+from dwd.namespace import keys, region_rows
 from dwd.namespace.locating import paths
 from dwd.namespace.missing import has_missing
+from dwd.namespace.queries import extents_within
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
-from dwd.namespace.strays import to_keep
+from dwd.namespace.strays import changed_since, to_keep
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.snapshots import Snapshots
 
 _log = logging.getLogger("dwd")
 _INCOMPLETE: Final = b"/(incomplete)"  # the folder of copies in which zeros stand for bytes that never came here
 _PIECE_BYTES: Final = 4 * MIB
+_NOTES_MAX: Final = 100_000  # lines; the last says that there was more
+_HEADING: Final = "# What had changed here, as it was in the end; below each directory all names that it had then."
 _DIFFERING_BYTES_MAX: Final = 1024 * MIB  # refuse: the data folder has the log and the state, too
 
 
@@ -41,8 +48,11 @@ class KeptFiles(Protocol):
     def begin(self, name: str) -> None:
         """A new folder, in the place of one that was broken off."""
 
-    def append(self, name: str, path: bytes, content: bytes) -> None:
-        """Add bytes to the end of a file of it."""
+    def append(self, name: str, path: bytes, offset: int, content: bytes) -> None:
+        """Add bytes to a file of it; from its end up to `offset` is a hole."""
+
+    def note(self, name: str, text: str) -> None:
+        """Write down beside it what its files do not show."""
 
     def link(self, name: str, path: bytes, target: bytes) -> None:
         """Add a symbolic link to it."""
@@ -80,12 +90,14 @@ class StrayKeeping:
         name = f"realm-{realm.id}-epoch-{realm.epoch}-region-{realm.home}"  # two may have taken over at one epoch
         if await trio.to_thread.run_sync(self.files.has, name):
             return
-        found = await self.snapshots.ask(lambda state, _: _strays(state, realm.id))
-        if found:
-            await self._fill(name, found, realm.home)
+        found, notes = await self.snapshots.ask(lambda state, _: (_strays(state, realm.id), _notes(state, realm.id)))
+        if found or notes:
+            await self._fill(name, found, realm.home, notes)
 
-    async def _fill(self, name: str, found: Sequence[tuple[bytes, Inode]], home: RegionId) -> None:
+    async def _fill(self, name: str, found: Sequence[tuple[bytes, Inode]], home: RegionId, notes: str = "") -> None:
         await trio.to_thread.run_sync(self.files.begin, name)
+        if notes:
+            await trio.to_thread.run_sync(self.files.note, name, notes)
         for path, inode in found:
             await self._copy(name, _INCOMPLETE + path if has_missing(self.state, inode.number) else path, inode)
         await trio.to_thread.run_sync(self.files.finish, name)
@@ -95,13 +107,42 @@ class StrayKeeping:
         if inode.is_symlink:
             await trio.to_thread.run_sync(self.files.link, name, path, inode.target)
             return
-        offset = 0
-        while True:
-            data = bytes(await self.reader.read(inode.number, offset, _PIECE_BYTES)) if inode.is_regular else b""
-            await trio.to_thread.run_sync(self.files.append, name, path, data)
-            offset += len(data)
-            if len(data) < _PIECE_BYTES:
-                return
+        end = 0
+        while run := _next_run(self.state, inode.number, end):
+            data = bytes(await self.reader.read(inode.number, run.start, len(run)))
+            await trio.to_thread.run_sync(self.files.append, name, path, run.start, data)
+            end = run.stop
+        await trio.to_thread.run_sync(self.files.append, name, path, max(end, inode.size), b"")
+
+
+def _next_run(state: State, number: InodeNumber, offset: int) -> range:
+    """The next bytes of a file without a hole between them, a piece or so; empty: there are no more."""
+    run = range(0)
+    for start, extent in extents_within(state, number, offset, FILE_BYTES_MAX):
+        if run and (start != run.stop or len(run) >= _PIECE_BYTES):
+            break
+        run = range(run.start if run else start, start + extent.length)
+    return run
+
+
+def _notes(state: State, number: RealmId) -> str:
+    """What copies of files do not show: removals, other names, modes and owners. Empty: we have changed nothing."""
+    realm = region_rows.realms(state).get(number)
+    if realm is None or not realm.strays_are_ours:
+        return ""
+    changed = {one.number: one for one in islice(changed_since(state, realm), _NOTES_MAX + 1)}
+    lines = list(islice(_lines(state, changed), _NOTES_MAX + 1))
+    if len(lines) > _NOTES_MAX:
+        lines[-1] = "# There was more."
+    return "\n".join((_HEADING, *lines, "")) if lines else ""
+
+
+def _lines(state: State, inodes: Mapping[InodeNumber, Inode]) -> Iterator[str]:
+    for path, number in sorted((path, number) for number, path in paths(state, inodes).items()):
+        inode = inodes[number]
+        yield f"{stat.filemode(inode.mode)} {inode.uid}:{inode.gid} {shown_name(path)}"
+        for key, _ in state.store.range(*keys.rows_of(b"D", number)):
+            yield f"    {shown_name(keys.entry_name(key))}"
 
 
 def _strays(state: State, number: RealmId) -> Sequence[tuple[bytes, Inode]]:

@@ -5,12 +5,18 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
+import trio
+
 from dwd.adapters.kept_files import KeptFiles
+from dwd.model.ids import ROOT
+from dwd.model.units import MIB
+from dwd.namespace.commands import SetAttributes, Unlink
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.stray_keeping import StrayKeeping
 from tests.unit.namespace.sites import Site, copy_of, enter, found, ship, sync
 from tests.unit.namespace.test_regions import take_over
+from tests.unit.namespace.volume import DIRECTORY
 from tests.unit.services.regions.region_world import Region, World
 
 if TYPE_CHECKING:
@@ -46,6 +52,45 @@ async def test_two_that_took_over_at_one_epoch_have_a_folder_each(tmp_path: Path
     await _follow(one, three, tmp_path)
     assert one.view() == three.view()
     assert _kept(tmp_path) == [["of one"], ["of two"]]
+
+
+def _parting() -> tuple[Site, Site]:
+    """A home with two files, and a region that has taken its place."""
+    one = found()
+    two = enter("two", [one])
+    one.make(b"gone")
+    one.make(b"stays")
+    assert sync(one, two)
+    take_over(two)
+    return one, two
+
+
+async def test_what_is_in_no_file_is_written_down(tmp_path: Path) -> None:
+    """A removal, an empty directory and a mode were undone without a word."""
+    one, two = _parting()
+    one.do(Unlink(ROOT, b"gone"))
+    one.do(SetAttributes(one.make(b"new\n", DIRECTORY).number, mode=0o700))
+    await _follow(one, two, tmp_path)
+    assert _kept(tmp_path) == [[]]
+    (notes,) = await trio.Path(tmp_path).glob("*/*.txt")
+    _, root, *names, new = (await notes.read_text()).splitlines()
+    assert root.endswith(" /")
+    assert sorted(names) == ["    new\\x0a", "    stays"]
+    assert new == "drwx------ 1000:1000 /new\\x0a"
+
+
+async def test_holes_stay_holes(tmp_path: Path) -> None:
+    """Else the image of a disk fills the data folder, where the log is."""
+    one, two = _parting()
+    image = one.make(b"image").number
+    for offset in (MIB, MIB + 2, 9 * MIB):
+        one.write(image, offset, b"ab")
+    one.do(SetAttributes(image, size=16 * MIB))
+    content = one.read(image)
+    await _follow(one, two, tmp_path)
+    (copy,) = await trio.Path(tmp_path).glob("*/*/image")
+    assert await copy.read_bytes() == content
+    assert (await copy.stat()).st_blocks * 512 < MIB
 
 
 def _kept(data: Path) -> list[list[str]]:
