@@ -22,6 +22,7 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.files.storing import FileWriter
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions.branches import Branches
 from dwd.services.regions.conflict_operations import ConflictOperations
 from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.realm_settings import RealmSettings
@@ -40,6 +41,7 @@ from dwd.services.regions.replicating import Replicating
 from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.services.regions.strong_reads import StrongReads
 from dwd.services.segments.segments import Segments
+from dwd.serving_branches import BranchVerbs
 from dwd.serving_regions import RegionVerbs
 
 
@@ -63,6 +65,7 @@ class Abroad:
     comparing: Comparing
     strong: StrongReads
     recent: RecentReads
+    branches: BranchVerbs
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -167,4 +170,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         ),
         StrongReads(metadata, peering.regions, levels),
         RecentReads(metadata, peering.regions, BootClock(), target.stale_reads_s),
+        BranchVerbs(Branches(consensus.node_id, metadata, kept), peering.others.answer_of),
     )

@@ -311,7 +311,8 @@ def _cluster(
         consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake
     )
     rotating = Rotating(consensus, metadata, peering, peering.others.ask, abroad.news.unaware)
-    return ClusterServices(consensus, cluster, nodes, ReadLeveling(metadata), rotating, peering, abroad.at_verbs)
+    of_regions = (abroad.at_verbs, abroad.branches)
+    return ClusterServices(consensus, cluster, nodes, ReadLeveling(metadata), rotating, peering, *of_regions)
 
 
 def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: Answering, abroad: Abroad) -> Beginning:

@@ -21,6 +21,7 @@ from dwd.services.cluster.cluster_ports import RaftGroup
 from dwd.services.cluster.node_operations import NodeOperations
 from dwd.services.cluster.rotating import Rotating
 from dwd.services.upkeep.read_leveling import ReadLeveling
+from dwd.serving_branches import BranchVerbs, with_branches, with_own_branches
 from dwd.serving_regions import Led, RegionVerbs, led, led_regions
 from dwd.wire import verbs_cluster, verbs_regions
 from dwd.wire.admin import Progress, decode_arguments, decode_report
@@ -61,6 +62,7 @@ class ClusterServices:
     authority: Rotating
     to_leader: ToLeader
     regions: RegionVerbs
+    branches: BranchVerbs
 
 
 def served_cluster(services: ClusterServices) -> list[Served]:
@@ -82,12 +84,12 @@ def served_cluster(services: ClusterServices) -> list[Served]:
         serve_verb(verbs_cluster.TOKEN_CREATE, token_create),
         serve_verb(verbs_cluster.READ_LEVEL, read_level),
         serve_verb(verbs_regions.REGION_TOKEN, region_token),
-        *led.values(),
+        *with_branches(services.branches, led.values()),
     ]
 
 
 def served_for_peers(services: ClusterServices, more: Iterable[Led] = ()) -> Callable[[str, bytes], Awaitable[bytes]]:
-    """What another node may have this one answer, as the leader; the answer is the report. Raises NotLeader."""
+    """What another node may have this one answer, as the leader or of its branches: the report. Raises NotLeader."""
     led = {**_leaders(services), **{one.verb.name: one for one in more}}
 
     async def answer(verb: str, arguments: bytes) -> bytes:
@@ -95,7 +97,7 @@ def served_for_peers(services: ClusterServices, more: Iterable[Led] = ()) -> Cal
             raise NotLeader(f"node {services.group.node_id} does not lead, or does not answer {verb!r} to other nodes")
         return _encoder.encode(await led[verb].perform(msgspec.Raw(arguments)))
 
-    return answer
+    return with_own_branches(services.branches, answer)
 
 
 def _leaders(services: ClusterServices) -> Mapping[str, Led]:

@@ -10,17 +10,21 @@ this program deletes it only when he says so.
 
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from dwd.adapters.durable_files import make_directories, sync_directory, sync_file
 from dwd.model.errors import StoreFailed
+from dwd.model.kept import KeptFolder
 from dwd.model.shown import shown_name
 
 FOLDER: Final = "unshipped"
 _NEW: Final = ".new"
 _NOTES: Final = ".txt"
+_LOOKED_AT_MAX: Final = 10_000  # files of one folder; of others it is only said that there are some
 
 
 class KeptFiles:
@@ -36,11 +40,37 @@ class KeptFiles:
 
     def names(self) -> Sequence[str]:
         """Where they are, as people are shown paths."""
+        return [_shown(self._path / one) for one in self.folders()]
+
+    def folders(self) -> Sequence[str]:
+        """The names of those that are whole."""
         try:
             found = list(self._path.iterdir())
         except OSError:  # there are none, or an operator has just taken them away
             return ()
-        return sorted(shown_name(os.fsencode(one)) for one in found if one.suffix not in {_NEW, _NOTES})
+        return sorted(one.name for one in found if one.suffix not in {_NEW, _NOTES})
+
+    def look(self, name: str) -> KeptFolder | None:
+        """What is in one; None: it is not there."""
+        top, notes = self._path / name, self._path / (name + _NOTES)
+        try:
+            status = top.stat()
+            found = list(islice(_files(top), _LOOKED_AT_MAX + 1))
+            noted = _shown(notes) if notes.exists() else ""
+        except OSError:
+            return None
+        files = tuple(f"/{_shown(file.relative_to(top))}" for file, _ in found[:_LOOKED_AT_MAX])
+        size = sum(size for _, size in found[:_LOOKED_AT_MAX])
+        return KeptFolder(_shown(top), int(status.st_mtime), status.st_uid, files, size, len(found) > len(files), noted)
+
+    def remove(self, name: str) -> None:
+        """Delete one; broken off, the rest of it is still there. Raises StoreFailed."""
+        try:
+            shutil.rmtree(self._path / name)
+            (self._path / (name + _NOTES)).unlink(missing_ok=True)
+            sync_directory(self._path)
+        except OSError as error:
+            raise StoreFailed(f"{self._path / name}: {error.strerror or error}: delete it by hand") from error
 
     def begin(self, name: str) -> None:
         """A new folder, in the place of one that was broken off. Raises StoreFailed."""
@@ -95,6 +125,20 @@ class KeptFiles:
     def _inside(self, name: str, path: bytes) -> Path:
         """Names of a volume are never '..', nor empty."""
         return self._path / (name + _NEW) / os.fsdecode(path.lstrip(b"/"))
+
+
+def _files(top: Path) -> Iterator[tuple[Path, int]]:
+    """All below a folder that are no folders, with their sizes; an operator may be taking them away."""
+    for folder, folders, names in os.walk(top):
+        folders.sort()
+        links = (one for one in folders if (Path(folder) / one).is_symlink())
+        for file in (Path(folder) / one for one in sorted((*names, *links))):
+            with suppress(FileNotFoundError):
+                yield file, file.lstat().st_size
+
+
+def _shown(path: Path) -> str:
+    return shown_name(os.fsencode(path))
 
 
 def _failed(path: Path, error: OSError) -> StoreFailed:

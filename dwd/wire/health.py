@@ -96,7 +96,7 @@ REGION_DIFFERS: Final = _code(
 )  # fmt: skip
 REGION_UNSHIPPED: Final = _code(
     "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files that a new home never had, or that differed",
-    "Look through `unshipped` of its data folder, copy back what is wanted, and delete what is in it.",
+    "`dwd conflict ls` shows them, in `unshipped` of its data folder: copy back what is wanted, and resolve.",
 )  # fmt: skip
 BYTES_MISSING: Final = _code(
     "BYTES_MISSING", Severity.ERROR, "bytes of files have not come from another region, and cannot be read",

@@ -6,7 +6,7 @@ import msgspec
 
 from dwd.wire.reports import ByteCount, Report, UnixTime
 
-ConflictKindName: TypeAlias = Literal["name", "content", "removal"]
+ConflictKindName: TypeAlias = Literal["name", "content", "removal", "branch"]
 
 
 class ConflictVersion(msgspec.Struct, frozen=True, kw_only=True):
@@ -23,7 +23,8 @@ class ConflictRow(msgspec.Struct, frozen=True, kw_only=True):
     """A conflict: two regions changed the same, and neither knew of the other."""
 
     id: str
-    kind: ConflictKindName  # two things of one name; two contents of one file; removed here, written to there
+    kind: ConflictKindName  # two things of one name; two contents of one file; removed here, written to there; or
+    # a branch: `kept` is a folder of a node, with what `loser` had and `region`, its home, has not
     time: UnixTime  # of the later change
     region: str  # that made it
     loser: str  # the region whose file was kept beside the other
@@ -40,12 +41,24 @@ class ConflictClock(msgspec.Struct, frozen=True, kw_only=True):
     seen: tuple[str, ...] | None  # "REGION:INDEX": how far its region had the changes of each
 
 
+class ConflictBranch(msgspec.Struct, frozen=True, kw_only=True):
+    """What is in a conflict of kind `branch`, and what to do about it."""
+
+    id: str
+    node: int  # whose data folder has it
+    files: tuple[str, ...]
+    more: bool  # it has others, too
+    advice: str
+
+
 class ConflictListReport(Report, frozen=True, kw_only=True):
     """Conflicts that nobody has resolved yet."""
 
     conflicts: tuple[ConflictRow, ...]
     more: bool  # there are others behind these
     lost_updates: int  # versions that are in no file: none, unless the last write wins
+    branches: tuple[ConflictBranch, ...] = ()
+    warning: str = ""  # there may be other branches
 
 
 class ConflictReport(Report, frozen=True, kw_only=True):
@@ -54,6 +67,7 @@ class ConflictReport(Report, frozen=True, kw_only=True):
     conflict: ConflictRow
     earlier: ConflictClock | None = None  # none: nothing is known of it any more
     later: ConflictClock | None = None
+    branch: ConflictBranch | None = None
 
 
 class ConflictDiffReport(Report, frozen=True, kw_only=True):

@@ -43,7 +43,7 @@ class ConflictResolveRequest(Request, frozen=True, kw_only=True):
 
 
 CONFLICT_LS: Final = Verb(
-    "conflict ls", "what two regions changed without knowing of each other, and nobody has resolved",
+    "conflict ls", "what two regions changed without knowing of each other, and what a replaced home had not shipped",
     ConflictListRequest, ConflictListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 CONFLICT_SHOW: Final = Verb(

@@ -50,11 +50,12 @@ class Inodes:
             INODES.hits += 1
             return inode
         INODES.misses += 1
+        read_only = False
         while inode is None:
             asked = self.asking()
             had_some = self._dirty.get(number) is not None
             found = expect(await self._client.call(GetInode(number)), Found)
-            answer = found.inode
+            answer, read_only = found.inode, found.read_only
             if answer is None:
                 raise NamespaceRefusal(errno.ESTALE, f"inode {number} is gone")
             if had_some and asked.landings != self._dirty.landings:
@@ -63,7 +64,7 @@ class Inodes:
             inode = self.cache.newest(answer)
         self._told.pop(number, None)
         self._told[number] = inode
-        (self._read_only.add if found.read_only else self._read_only.discard)(number)
+        (self._read_only.add if read_only else self._read_only.discard)(number)
         if len(self._told) > _TOLD_MAX:
             oldest = next(iter(self._told))
             del self._told[oldest]

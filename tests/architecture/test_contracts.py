@@ -12,7 +12,7 @@ TOP: Final = Path(__file__).parents[2]
 SHELL: Final = {
     *("__main__", "cli", "app", "founding", "bundling", "config", "gateways", "services", "adapters"),
     *("node", "connecting", "beginning", "peering", "peer_side", "ours", "own_authority", "serving", "serving_cluster"),
-    *("abroad", "serving_regions", "serving_upkeep", "log_lines", "printing", "loading"),
+    *("abroad", "serving_branches", "serving_regions", "serving_upkeep", "log_lines", "printing", "loading"),
 }
 SEEN_BY_THE_MOUNT: Final = {"model", "codec", "namespace", "wire", "log_lines", "printing", "loading"}
 

@@ -184,13 +184,13 @@ def _listed(region: Region) -> list[dict[str, Any]]:
     while report["more"]:
         report = region.ask("conflict ls", "--after", rows[-1]["id"])
         rows += report["conflicts"]
-    return rows
+    return [row for row in rows if row["kind"] != "branch"]  # only the region that keeps one knows of it
 
 
 def _unshipped(region: Region) -> Iterator[tuple[str, bytes]]:
-    """Paths and contents of what is kept on those of its nodes whose health says so."""
-    nodes = [one for one in region.cluster.machines if "DWFS_REGION_UNSHIPPED" in str(one.ask("health", check=False))]
-    for folder in (one for machine in nodes for one in machine.data.glob("unshipped/*")):
+    """Paths and contents of what is kept on its nodes, as far as `dwd conflict ls` says so."""
+    rows = region.ask("conflict ls")["conflicts"]
+    for folder in (Path(row["kept"]["path"]) for row in rows if row["kind"] == "branch"):
         yield from ((str(path.relative_to(folder)), path.read_bytes()) for path in folder.rglob("*") if path.is_file())
 
 

@@ -46,6 +46,11 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
     (listed,) = one.ask("region ls")["unshipped"]
     assert listed == str(kept)
     assert "DWFS_REGION_UNSHIPPED" in {row["code"] for row in one.ask("health", check=False)["codes"]}
+    (conflict,) = one.ask("conflict ls")["conflicts"]
+    assert (conflict["kind"], conflict["region"], conflict["loser"]) == ("branch", "two", "one")
+    assert one.ask("conflict show", conflict["id"])["branch"]["files"] == ["/only-here", "/d0/40"]
+    assert one.ask("conflict resolve", conflict["id"], "--keep", "winner")["removed"] == str(kept)
+    assert not list((one.data / "unshipped").iterdir())
     for site in (one, two, three):
         assert site.ask("fsck")["findings_total"] == 0
 

@@ -63,7 +63,7 @@ class Link:
 def services(node: NodeId, link: Link) -> ClusterServices:
     """Of a node; node 1 leads."""
     group = FakeGroup(Configuration((ONE, TWO)), node_id=node)
-    return ClusterServices(group, Mock(), cast("NodeOperations", Nodes(node)), Mock(), Mock(), link, Mock())
+    return ClusterServices(group, Mock(), cast("NodeOperations", Nodes(node)), Mock(), Mock(), link, Mock(), Mock())
 
 
 async def ask(of: ClusterServices, verb: str, request: Request) -> Report:
