@@ -225,7 +225,8 @@ class RealmSettings:
             raise Refusal(f"it is region {name} that takes over: say `dwd region promote` there")
         self.regions.check_has_data(self.regions.me)
         only = None if not path else resolve(self.regions.metadata.state, volume_path(path)).number
-        wanted = [one for one in self._realms.values() if one.home != self.regions.me and only in {None, one.root}]
+        whole = (one for one in self._realms.values() if one.root)  # one that was dissolved is part of another
+        wanted = [one for one in whole if one.home != self.regions.me and only in {None, one.root}]
         if self.regions.me and only is not None and all(one.root != only for one in self._realms.values()):
             raise RegionRefused(
                 f"{path} has no home of its own: `dwd geo mode PATH home`, said at its home, gives a directory one"

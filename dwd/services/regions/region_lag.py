@@ -119,7 +119,7 @@ class RegionLag:
         """Raises UnknownRegion; RegionRefused: something of it is nowhere else, as far as is known here."""
         region = self.regions.other(name)
         state, row = self.regions.metadata.state, self._other(region)
-        if any(realm.home == region.id for realm in region_rows.realms(state).values()):
+        if any(realm.root and realm.home == region.id for realm in region_rows.realms(state).values()):
             raise RegionRefused(
                 f"region {region.name} is the home of something: `dwd region promote` here takes it over"
             )

@@ -1,20 +1,26 @@
 """What an operator may say of fail-over, and what is refused with it."""
 
-from typing import cast
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, cast
 
 import pytest
 from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.errors import NothingToDo, Overloaded, RegionRefused
-from dwd.model.ids import LogIndex
-from dwd.model.region import ROOT_REALM, RegionId, RegionStanding
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.region import ROOT_REALM, LagTarget, RegionId, RegionStanding
 from dwd.namespace import outbox, region_rows
 from dwd.ports import RegionCalls
 from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_lag import RegionLag
 from dwd.wire.region_messages import AskRegions, CloseRealm, KnownRegions
 from tests.unit.namespace.volume import DIRECTORY, Volume
 from tests.unit.services.regions.groups import THREE, TWO, group, regions_of
+from tests.unit.services.regions.region_world import TrioClock
+
+if TYPE_CHECKING:
+    from dwd.services.regions.replicating import Replicating
 
 
 class Others:
@@ -124,3 +130,19 @@ async def test_who_takes_over_waits_only_for_what_is_shipped() -> None:
     assert (await realms.close(TWO, request)).upto == closing
     outbox.drop(volume.state, closing, 100)
     assert (await realms.close(TWO, request)).upto == closing
+
+
+async def test_a_realm_that_was_dissolved_has_no_home() -> None:
+    """It was taken over as "inode 0", and until then its home could not be removed."""
+    volume = group(TWO, THREE)
+    realms = settings(volume)
+    top = volume.make(b"d", DIRECTORY).number
+    await realms.set("/d", "home")
+    made = region_rows.realms(volume.state)[volume.inode(top).realm]
+    region_rows.put_realm(volume.state, replace(made, home=TWO, root=InodeNumber(0), closed=True))
+    with pytest.raises(NothingToDo):
+        await realms.promote("", "", force=False, dry_run=True)
+    for region in region_rows.regions(volume.state):
+        region_rows.put_region(volume.state, replace(region, acked=volume.state.index))
+    replicating = cast("Replicating", SimpleNamespace(progress={}))
+    RegionLag(regions_of(volume), replicating, TrioClock(), lambda: True, tuple, {}, LagTarget()).check_removable("r2")
