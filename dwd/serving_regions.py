@@ -82,7 +82,9 @@ class RegionVerbs:
         for one in (found.id, self.regions.me):
             self.regions.check_has_data(one)
         self.replicating.sync(found.id)
-        return self.regions.report(found.id)
+        problem = self.replicating.progress[found.id].problem
+        warning = problem and f"it does not begin before this is over: {problem}"
+        return msgspec.structs.replace(self.regions.report(found.id), warning=warning)
 
     async def resolve_conflict(self, conflict: str, keep: Keep | None, take: str = "") -> ConflictResolveReport:
         """Keep the winner, the loser or both; or give the path of a file that takes the place of both."""

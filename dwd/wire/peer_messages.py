@@ -401,8 +401,9 @@ def agreed_protocol(hello: PeerHello) -> int:
     """
     version = min(hello.most, PEER_PROTOCOL_MOST)
     if version < max(hello.least, PEER_PROTOCOL_LEAST):
+        older = "calls" if hello.most < PEER_PROTOCOL_MOST else "answers"  # both read this: neither is "this one"
         raise ProtocolMismatch(
-            f"node {hello.node} speaks protocol versions {hello.least} to {hello.most}, this one "
-            f"{PEER_PROTOCOL_LEAST} to {PEER_PROTOCOL_MOST}: bring the older of the two up to date"
+            f"the node that calls speaks protocol versions {hello.least} to {hello.most}, the one that answers "
+            f"{PEER_PROTOCOL_LEAST} to {PEER_PROTOCOL_MOST}: bring the one that {older} up to date"
         )
     return version

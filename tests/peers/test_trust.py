@@ -133,7 +133,7 @@ async def test_a_version_out_of_range_is_refused_with_both_ranges(
         two = cluster.node(TWO)
         newer = await ask(one, two, greeting(least=9, most=10))
         assert isinstance(newer, ProtocolMismatch)
-        assert "versions 9 to 10, this one 1 to 8" in str(newer)
+        assert "versions 9 to 10, the one that answers 1 to 8: bring the one that answers up to date" in str(newer)
         assert isinstance(await ask(one, two, greeting(least=0, most=0)), ProtocolMismatch)
         monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", 6)
         assert await ask(one, two, greeting(least=1, most=3)) == PeerWelcome(3, ONE)

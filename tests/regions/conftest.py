@@ -31,8 +31,9 @@ def sites(request: pytest.FixtureRequest) -> Iterator[Callable[[str], Site]]:
     made: list[Site] = request.node.stash.setdefault(_SITES, [])
     root = Path(tempfile.mkdtemp(prefix="dwr-"))
 
-    def make(name: str, disk_mib: int = 0) -> Site:
+    def make(name: str, disk_mib: int = 0, module: str = "dwd") -> Site:
         made.append(make_site(root, name))
+        made[-1].module = module
         if disk_mib:
             made[-1].disk = disk = SmallDisk(root / f"disk-{name}")
             disk.begin(disk_mib)

@@ -96,8 +96,18 @@ def _sync_and_remove(home: Site, away: Site, third: Site) -> None:
     third.kill()
     wait_until(lambda: home.rows()["third"].problem, "it is missed", 30)
     assert home.refusal("region remove", "third") == "region-refused"
+    assert "does not begin before" in home.ask("region sync", "third")["warning"]
     home.ask("region remove", "third", "--force", "--yes")
     wait_until(lambda: away.rows().keys() == {"home", "away"}, "all know that it is gone", 30)
+
+
+def test_a_region_of_another_version_is_refused(sites: Callable[..., Site]) -> None:
+    """The refusal is made by the other side, and still says which of the two is the older."""
+    old, new = sites("old"), sites("new", module="tests.regions.too_new")
+    error = old.ask("region add", "--token", new.region_token(), check=False)["error"]
+    assert error["code"] == "protocol-mismatch"
+    assert error["message"].endswith("the one that answers 99 to 99: bring the one that calls up to date")
+    assert (old.rows().keys(), new.rows().keys()) == (set(), {"new"})
 
 
 def test_a_region_that_was_removed_says_so(two: tuple[Site, Site]) -> None:

@@ -234,7 +234,10 @@ class Regions:
         if token.volume == self.identity.volume:
             raise BadToken("this region made that token: use it in the one that is to join")
         if self.me and self._of_volume(token.volume) is not None:
-            raise NothingToDo("this region and the one that made the token are in one group already")
+            raise NothingToDo(
+                "this region and the one that made the token are in one group already, as far as is known here; if it "
+                "was removed there, it joins again only with a new, empty volume"
+            )
         if self.me:
             raise RegionRefused("this volume is a region of another group: only one that is in none can join")
 

@@ -1,0 +1,13 @@
+"""`python -m tests.regions.too_new ...`: the command dwd of a time to come, which speaks no protocol of today."""
+
+import sys
+from typing import Final
+from unittest.mock import patch
+
+PROTOCOL: Final = 99
+
+if __name__ == "__main__":
+    with patch.multiple("dwd.wire.peer_messages", PEER_PROTOCOL_LEAST=PROTOCOL, PEER_PROTOCOL_MOST=PROTOCOL):
+        from dwd.cli import main
+
+        sys.exit(main())
