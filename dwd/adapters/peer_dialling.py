@@ -38,6 +38,10 @@ class Whom:
     node: NodeId
     address: str
 
+    def __str__(self) -> str:
+        """As people are told; of another region any node will do, and has no number here."""
+        return f"node {self.node} at {self.address}" if self.node else f"the node at {self.address}"
+
 
 async def dial(whom: Whom, credentials: Credentials, purpose: Purpose) -> TlsStream:
     """A greeted connection.
@@ -47,7 +51,7 @@ async def dial(whom: Whom, credentials: Credentials, purpose: Purpose) -> TlsStr
         NotTrusted: somebody else answers there.
         Refusal, Fault: the other daemon's, such as NotAMember and ProtocolMismatch.
     """
-    where = f"node {whom.node} at {whom.address}"
+    where = str(whom)
     try:
         with trio.fail_after(DIAL_S_MAX):
             stream = _wrapped(await _connected(whom, where), credentials, where, whom.node)

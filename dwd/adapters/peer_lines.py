@@ -138,7 +138,7 @@ class PeerLine:
             stream.close()
             self._stream, self.since = None, trio.current_time()
             if not self._renewing:
-                self.problem = f"node {self.whom.node} at {self.whom.address}: the connection broke"
+                self.problem = f"{self.whom}: the connection broke"
             self._lost()
 
     async def _send(self, stream: TlsStream) -> None:
@@ -306,10 +306,15 @@ class CallLine(PeerLine):
             self._break_when_drained()
             late = {number: one for number, one in self._waiting.items() if one.deadline <= now}
             for number in late:
-                failure = Unreachable(f"node {self.whom.node} at {self.whom.address} has not answered in time")
+                failure = Unreachable(f"{self.whom} has not answered in time")
                 self._answer(number, failure, b"")
-            if any(now - max(one.asked, self._heard) >= _STALLED_S for one in late.values()):
+            if any(now - max(one.asked, self.heard) >= _STALLED_S for one in late.values()):
                 self._break()
+
+    @property
+    def heard(self) -> float:
+        """When anything came from the peer last."""
+        return self._heard
 
     async def _receive(self, stream: TlsStream) -> None:
         reader = FrameReader(body_max=PEER_BODY_BYTES_MAX, payload_max=self.payload_max)
@@ -332,7 +337,7 @@ class CallLine(PeerLine):
         if isinstance(reply, PeerFailed):
             return revived(reply)
         if isinstance(reply, SnapshotPiece | SegmentBytes) and xxhash.xxh3_64_intdigest(payload) != reply.checksum:
-            return Unreachable(f"bytes were damaged on their way from node {self.whom.node} at {self.whom.address}")
+            return Unreachable(f"bytes were damaged on their way from {self.whom}")
         return reply
 
     def _answer(self, number: int, answer: PeerReply | DwError, payload: bytes) -> None:

@@ -33,6 +33,7 @@ from dwd.wire.region_messages import (
     PackedReply,
     PackedRequest,
     RegionRequest,
+    StoreThere,
     pack_request,
     unpack_reply,
 )
@@ -69,10 +70,15 @@ class _RegionLine(_NodeLine):
             await super()._use_until_it_breaks(stream)
             nursery.cancel_scope.cancel()
 
+    @property
+    def heard(self) -> float:
+        """By either connection: answers may be late behind the bytes that come, which must not end with them."""
+        return max(super().heard, 0.0 if self._beside is None else self._beside.heard)
+
     def carrier_of(self, request: RegionRequest) -> _NodeLine:
         """The line by which it goes: this one, too, while the one for bytes does not work."""
         beside = self._beside
-        if isinstance(request, FetchSegment | FetchFiles) and beside is not None and beside.problem is None:
+        if isinstance(request, FetchSegment | FetchFiles | StoreThere) and beside is not None and beside.problem is None:
             return beside
         return self
 

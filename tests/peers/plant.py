@@ -124,6 +124,7 @@ class Office:
     known_regions: dict[VolumeId, RegionId] = attrs.field(factory=dict)
     fed: list[AskFeed] = attrs.field(factory=list)
     is_cut_off: bool = False  # from the other nodes of its region
+    hangs: bool = False  # it answers no question for its feed
     news: trio.Event = attrs.field(factory=trio.Event)
     tracing: Tracing = attrs.field(factory=lambda: Tracing(SystemClock(), TracingWanted(0.0, 1.0), "peer"))
 
@@ -196,6 +197,8 @@ class Office:
 
         async def feed(_: RegionId, request: AskFeed) -> Feed:
             self.fed.append(request)
+            if self.hangs:
+                await trio.sleep_forever()
             if self.is_cut_off:
                 raise Unreachable("no leader of the cluster has answered")
             return Feed((), request.after, 0, 0)

@@ -93,11 +93,13 @@ async def test_what_pays_is_packed_both_ways(tmp_path: Path) -> None:
             assert await send(b"x" * 40_000) < 2000
 
 
-async def test_answers_do_not_wait_behind_the_bytes_of_files(tmp_path: Path) -> None:
+@pytest.mark.parametrize("forwarded", [False, True])
+async def test_answers_do_not_wait_behind_the_bytes_of_files(tmp_path: Path, forwarded: bool) -> None:
     """On a slow link they would come too late, and a region that sends all it can would pass for one that is away."""
     async with linked(tmp_path) as link, trio.open_nursery() as nursery:
         link.office.content, link.wire.rate, before = NOISE * 4, 256 * KIB, link.wire.bytes
-        nursery.start_soon(link.links.ask, RegionId(1), FetchSegment(LogIndex(1)), 60)
+        store = StoreThere(SessionId(b"s" * 16), RequestNumber(1), RequestNumber(0), (), random.randbytes(6 * MIB))
+        nursery.start_soon(link.links.ask, RegionId(1), store if forwarded else FetchSegment(LogIndex(1)), 60)
         while link.wire.bytes < before + 64 * KIB:  # noqa: ASYNC110 - a thread counts them
             await trio.sleep(0.01)
         await link.links.ask(RegionId(1), AskFeed(LogIndex(0), 0), 60)
@@ -120,6 +122,16 @@ async def test_bytes_are_not_waited_for_from_who_does_not_answer(tmp_path: Path)
                 nursery.start_soon(ask, AskFeed(LogIndex(0), 0), 2)
 
 
+async def test_bytes_that_come_are_not_broken_off_for_an_answer_that_does_not(tmp_path: Path) -> None:
+    """Where they fill a long queue of the network, answers are late: no segment would ever get through."""
+    async with linked(tmp_path) as link, trio.open_nursery() as nursery:
+        link.office.content, link.office.hangs, link.wire.rate = NOISE * 4, True, 512 * KIB
+        nursery.start_soon(link.links.ask, RegionId(1), FetchSegment(LogIndex(1)), 120)
+        with pytest.raises(Unreachable, match=r"^the node at 127.* in time"):
+            await link.links.ask(RegionId(1), AskFeed(LogIndex(0), 0), 2)
+        link.wire.rate = 0
+
+
 async def test_an_older_region_is_understood(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It knows nothing of what is packed, and is sent nothing of the kind."""
     monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", 4)
@@ -129,11 +141,12 @@ async def test_an_older_region_is_understood(tmp_path: Path, monkeypatch: pytest
 
 
 async def test_a_region_that_is_too_new_is_told_both_versions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither guesses."""
+    """Neither guesses, and both read the same words: "this one" would be the other for who called."""
     monkeypatch.setattr(peer_dialling, "PEER_PROTOCOL_LEAST", 98)
     monkeypatch.setattr(peer_dialling, "PEER_PROTOCOL_MOST", 99)
     with pytest.RaisesGroup(
-        pytest.RaisesExc(DwError, match="versions 98 to 99, this one 1 to"), flatten_subgroups=True
+        pytest.RaisesExc(DwError, match="calls speaks protocol versions 98 to 99, the one that answers 1 to"),
+        flatten_subgroups=True,
     ):
         async with linked(tmp_path):
             pass
