@@ -155,7 +155,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         regions,
         news,
         replicating,
-        Feeding(metadata, segments, reader, pacing.rate),
+        Feeding(metadata, segments, reader, pacing.rate, lambda: consensus.applied),
         Telling(consensus, open_snapshot),
         RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names, news.probes, target),
         realms,

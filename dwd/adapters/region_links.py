@@ -78,7 +78,11 @@ class _RegionLine(_NodeLine):
     def carrier_of(self, request: RegionRequest) -> _NodeLine:
         """The line by which it goes: this one, too, while the one for bytes does not work."""
         beside = self._beside
-        if isinstance(request, FetchSegment | FetchFiles | StoreThere) and beside is not None and beside.problem is None:
+        if (
+            isinstance(request, FetchSegment | FetchFiles | StoreThere)
+            and beside is not None
+            and beside.problem is None
+        ):
             return beside
         return self
 

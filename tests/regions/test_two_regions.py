@@ -107,7 +107,7 @@ def test_a_region_of_another_version_is_refused(sites: Callable[..., Site]) -> N
     error = old.ask("region add", "--token", new.region_token(), check=False)["error"]
     assert error["code"] == "protocol-mismatch"
     assert error["message"].endswith("the one that answers 99 to 99: bring the one that calls up to date")
-    assert (old.rows().keys(), new.rows().keys()) == (set(), {"new"})
+    assert (list(old.rows()), list(new.rows())) == ([], ["new"])
 
 
 def test_a_region_that_was_removed_says_so(two: tuple[Site, Site]) -> None:

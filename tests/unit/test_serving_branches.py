@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from dwd.adapters.kept_files import KeptFiles
-from dwd.gateways.admin import serve_verb
+from dwd.gateways.admin import Served
 from dwd.model.errors import NothingToDo, NotLeader, Refusal, UnknownConflict
 from dwd.model.ids import NodeId
 from dwd.services.regions.branches import Branches
@@ -79,7 +79,7 @@ class Nodes:
         async def of_the_leader(*_: object) -> ConflictListReport:
             return ConflictListReport(conflicts=(OTHER,), more=False, lost_updates=0)
 
-        (served,) = with_branches(self._one, [serve_verb(verb, of_the_leader)])
+        (served,) = with_branches(self._one, [Served(verb, of_the_leader)])
         return cast("ReportT", await served.perform(msgspec.Raw(msgspec.msgpack.encode(request)), lambda _: None))
 
 

@@ -19,7 +19,16 @@ from msgspec.structs import replace
 
 from dwd.codec.memory import Buffer
 from dwd.geo.pulling import ASKS_BEHIND, ASKS_MAX, bytes_of
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo, Overloaded, SegmentLost, Unreachable
+from dwd.model.errors import (
+    BadRequest,
+    DwError,
+    NamespaceRefusal,
+    NothingToDo,
+    Overloaded,
+    RegionRefused,
+    SegmentLost,
+    Unreachable,
+)
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
@@ -58,6 +67,10 @@ _SAMPLED_MAX: Final = 256  # likewise, for each answer
 _COUNTED_BYTES_MAX: Final = 4 * MIB  # of those rows
 _ALONG_BYTES_MAX: Final = 1 * MIB  # of one answer; the rest is fetched
 _ALONG_S_MAX: Final = 1.0  # for our disks to give them; likewise
+_PUT_BACK: Final = (
+    "it has less of its own log than this region has of it: was it put back from an older copy? To keep what is here: "
+    "`dwd region promote` here, `dwd region remove --force` it, and let it join with an empty volume"
+)
 _FRESH_S_MAX: Final = 4.0  # fail: while who asks still waits, so that it tries another node
 
 
@@ -106,9 +119,15 @@ class Feeding:
     """On every node."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, reader: FileReader, rate: Callable[[RegionId], int]
+        self,
+        metadata: Metadata,
+        segments: Segments,
+        reader: FileReader,
+        rate: Callable[[RegionId], int],
+        applied: Callable[[], LogIndex],
     ) -> None:
-        """`rate`: bytes a second that may go to a region now; 0: no bound."""
+        """`rate`: bytes a second that may go to a region now; 0: no bound. `applied`: how far the state has our log."""
+        self._applied = applied
         self._rate = rate
         self._streams: dict[RegionId, _Stream] = {}  # the latest of each
         self._metadata = metadata
@@ -121,7 +140,12 @@ class Feeding:
         self._news.set()
 
     async def feed(self, region: RegionId, request: AskFeed) -> Feed:
-        """What follows; if that is nothing, wait for it. Raises Unreachable: this node does not know what is new."""
+        """What follows; if that is nothing, wait for it.
+
+        Raises:
+            Unreachable: this node does not know what is new.
+            RegionRefused: who asks has more of our log than we have.
+        """
         if not 0 <= request.wait <= FEED_WAIT_S_MAX:
             raise BadRequest(f"a region waits for {FEED_WAIT_S_MAX:.0f} s at most, not {request.wait}")
         stream = self._stream(region, request.stream)
@@ -129,6 +153,8 @@ class Feeding:
         state = self._metadata.state
         if request.origin:
             return self._witnessed(request)
+        if request.after > self._applied():
+            raise RegionRefused(_PUT_BACK)
         with trio.move_on_after(request.wait):
             async with stream.turn:
                 await self._until_more(stream, request.after)

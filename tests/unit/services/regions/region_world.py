@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dwd.geo.lagging import Staleness
 from dwd.model.errors import NotAMember, Unreachable
-from dwd.model.ids import ROOT
+from dwd.model.ids import ROOT, LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
@@ -115,7 +115,9 @@ class Region:
         self.levels = Levels(self.site.state, TrioClock())
         self.fail_over = FailOver(self.metadata, self.calls, TrioClock(), self.levels)
         reader = FileReader(self.site.state, self.segments)
-        self.feeding = Feeding(self.metadata, self.segments, reader, lambda _: self.rate)
+        self.feeding = Feeding(
+            self.metadata, self.segments, reader, lambda _: self.rate, lambda: LogIndex(len(self.site.log))
+        )
         self.strong = StrongReads(self.metadata, self.calls, self.levels)
 
     async def pull(self, other: RegionId) -> None:

@@ -16,6 +16,7 @@ from dwd.model.units import NS_PER_S
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import OpenSession
 from dwd.namespace.realms import shown
+from dwd.namespace.store_memory import MemoryStore
 from dwd.ports import RegionCalls
 from dwd.services.regions.region_lag import RegionLag
 from dwd.services.regions.region_news import RegionNews
@@ -23,9 +24,9 @@ from dwd.services.regions.region_pulling import Progress
 from dwd.services.regions.replicating import Replicating
 from dwd.wire import health
 from dwd.wire.region_messages import KnownRegions
-from tests.unit.namespace.sites import enter, found, ship, sync
+from tests.unit.namespace.sites import copy_of, enter, found, ship, sync
 from tests.unit.services.regions.groups import THREE, TWO, group, nothing, regions_of
-from tests.unit.services.regions.region_world import TrioClock, running
+from tests.unit.services.regions.region_world import TrioClock, World, running
 
 
 async def test_a_clock_that_is_far_ahead_is_alarmed(
@@ -143,3 +144,25 @@ async def test_it_is_shown_which_region_has_more_of_a_home() -> None:
     )
     less, more = (row.applied or 0 for lag in lags for row in lag.rows() if row.id == one.region)
     assert 0 < less < more
+
+
+async def test_a_region_that_was_put_back_from_a_copy_is_not_called_even(autojump_clock: MockClock) -> None:
+    """We passed over all that it did until its log was as long as ours of it, and said that nothing lags."""
+    one = found()
+    two = enter("two", [one])
+    store, log = copy_of(one.state).store, list(one.log)
+    for name in (b"a", b"b", b"c", b"d", b"e", b"f"):
+        one.make(name)
+    assert sync(one, two)
+    one.store, one.log = cast("MemoryStore", store), log
+    one.restart()
+    world = World()
+    world.add(one)
+    async with trio.open_nursery() as nursery:
+        replicating = world.add(two).replicating()
+        nursery.start_soon(replicating.run)
+        await trio.sleep(3)
+        lag = RegionLag(regions_of(two), replicating, TrioClock(), lambda: True, tuple, {}, LagTarget())
+        (row,) = lag.report("one").regions
+        assert (row.state, "older copy" in row.problem) == ("away", True)
+        nursery.cancel_scope.cancel()

@@ -67,7 +67,8 @@ def _with_a_region(folder: Path) -> tuple[Plant, Feeding]:
     plant = Plant(folder)
     plant.do(FoundRegions(b"g" * 16, "r1"))
     plant.do(about(TWO))
-    return plant, Feeding(plant.metadata, plant.segments, FileReader(plant.state, plant.segments), lambda _: 0)
+    reader = FileReader(plant.state, plant.segments)
+    return plant, Feeding(plant.metadata, plant.segments, reader, lambda _: 0, lambda: plant.state.index)
 
 
 def _remove(plant: Plant, name: bytes, number: InodeNumber) -> None:
