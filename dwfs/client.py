@@ -217,7 +217,7 @@ class Client:
         Whoever finds none has to wait in stored(): nobody else keeps the bytes.
         """
         call = self._begin(Store(self._calls.number(logged), self._calls.answered(), files, durable), patient=True)
-        if self._answer_comes(call):
+        if self.answer_comes(call):
             _keep(call)
         return call
 
@@ -234,7 +234,7 @@ class Client:
 
     async def answer_to(self, call: Call) -> Reply:
         """The answer to what was asked. Raises as call()."""
-        if not call.is_over and not self._answer_comes(call):
+        if not call.is_over and not self.answer_comes(call):
             await self._wait_parked(call)
         return call.result()
 
@@ -263,7 +263,7 @@ class Client:
     async def _exchange(self, call: Call) -> Call:
         if self._line is not None:
             self._send(self._line, call)
-            if not _is_bulk(call) and self._answer_comes(call):
+            if not _is_bulk(call) and self.answer_comes(call):
                 return call
         await self._wait_parked(call)
         return call
@@ -272,7 +272,7 @@ class Client:
         await self._calls.wait(call)
         self._answers.came_after(trio.current_time() - call.since)
 
-    def _answer_comes(self, call: Call) -> bool:
+    def answer_comes(self, call: Call) -> bool:
         """Wait for the answer without giving way, while nothing else asks for attention."""
         words = self._calls.early_words
         while call.reply is None and self._line is not None and words == self._calls.early_words:

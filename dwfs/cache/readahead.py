@@ -2,7 +2,7 @@
 
 Rules: what is asked ahead lies behind the last read and within the file, and nothing is named twice while the stream
 lasts. The window grows with it, so who stops has wasted no more than he has read. Pieces are longer than the kernel's
-requests, for the daemon pays for each. Wide strides are not foreseen: that measured no better (docs/PERFORMANCE.md).
+requests, for the daemon pays for each. Reads that lie far apart are foreseen by dwfs.cache.strides.
 """
 
 from typing import Final, NamedTuple

@@ -1,7 +1,7 @@
 """Bytes that the daemon has, of files with nothing dirty: from the nearest place that has them.
 
-That is the blocks in memory, the disk cache, what was asked for at the open or ahead of a stream, and then the daemon.
-Blocks and streams count only while the inode is trusted; the others also by a revision that was asked for just now.
+That is the blocks in memory, the disk cache, what was asked for at the open or ahead of the reader, and then the daemon.
+Blocks and what is ahead count only while the inode is trusted; the others also by a revision that was just asked for.
 """
 
 from functools import partial
@@ -11,6 +11,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
 from dwfs.cache.coherence import Coherence
+from dwfs.cache.readahead import Span
 from dwfs.client import Client
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.feeding import Feeder
@@ -72,7 +73,9 @@ class Reading:
             BLOCKS.hits += 1
         else:
             BLOCKS.misses += 1
-            block = bytes(await self._fetch(fh, inode, start, min(BLOCK_BYTES, inode.size - start)))
+            around = Span(start, min(start + BLOCK_BYTES, inode.size))
+            ask = partial(self._ask_for_block, fh, inode, Span(offset, offset + length), around)
+            block = bytes(await self._disk.read(inode, start, around.length, ask))
             self._blocks.put(inode.number, index, inode.changed, block)
             self._feeder.missed(inode)
         return block[offset - start : offset - start + length]
@@ -85,6 +88,10 @@ class Reading:
         if whole is not None:
             return whole[offset : offset + length]
         return await self._client.read(inode.number, offset, length)
+
+    async def _ask_for_block(self, fh: int, inode: Inode, read: Span, block: Span) -> Buffer:
+        early = await self._ahead.read_block(fh, inode, read, block) if inode.size > BLOCK_BYTES else None
+        return await self._ask(fh, inode, block.start, block.length) if early is None else early
 
     async def _ask_in_stream(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
         early = await self._ahead.read(fh, inode, offset, length)

@@ -1,4 +1,4 @@
-"""Ask the daemon for what will be read next (dwfs.cache.readahead), and answer reads with it.
+"""Ask the daemon for what will be read next (dwfs.cache.readahead, dwfs.cache.strides), and answer reads with it.
 
 Rules: bytes are an answer only while the inode is trusted and of the revision at which they were asked for, and nothing
 was forgotten since; who has dirty bytes of the file does not come here. A piece that failed is nobody's error: the read
@@ -19,7 +19,8 @@ from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.units import MIB
 from dwd.wire.messages import Read
-from dwfs.cache.readahead import WINDOW_BYTES_MAX, Pattern, Span
+from dwfs.cache.readahead import PIECE_BYTES, WINDOW_BYTES_MAX, Pattern, Span
+from dwfs.cache.strides import Stride
 from dwfs.calls import Call
 from dwfs.client import Client
 from dwfs.engine.inodes import Inodes
@@ -51,6 +52,8 @@ class _Reader:
     forgotten: int
     pattern: Pattern = attrs.field(factory=Pattern)
     pieces: deque[_Piece] = attrs.field(factory=deque)  # in the order of the file
+    stride: Stride = attrs.field(factory=Stride)
+    records: dict[int, _Piece] = attrs.field(factory=dict)  # of the stride, by their numbers
     read_at: float = 0.0
     has_failed: bool = False
 
@@ -75,12 +78,46 @@ class ReadingAhead:
             Interrupted: who waits for them has a signal.
         """
         reader, read = self._reader(fh, inode), Span(offset, offset + length)
+        record = self._in_stride(reader, inode, read)
+        return await self._answer(reader, inode, read, self._in_stream(reader, inode, read) or record)
+
+    async def read_block(self, fh: int, inode: Inode, read: Span, block: Span) -> Buffer | None:
+        """The block around a small read, which is no part of a stream; else as read()."""
+        reader = self._reader(fh, inode)
+        return await self._answer(reader, inode, block, self._in_stride(reader, inode, read))
+
+    def drop(self, fh: int) -> None:
+        """Nothing that was read ahead through a handle will be read."""
+        reader = self._readers.pop(fh, None)
+        if reader is not None:
+            self._let_all_go(reader)
+
+    def _in_stream(self, reader: _Reader, inode: Inode, read: Span) -> list[_Piece]:
+        """Go on with the stream, or end it; the pieces that a read touches."""
         if not reader.pattern.follows(read) or reader.has_failed:
             self._let_go(reader, inode.size)
-            return None
+            return []
         pieces = [piece for piece in reader.pieces if piece.span.start < read.end and read.start < piece.span.end]
         self._let_go(reader, read.end)
-        self._ask_ahead(reader, inode)
+        reader.pieces.extend(self._ask(inode, span) for span in reader.pattern.ahead(inode.size, self._room(reader)))
+        self._note_holding(reader)
+        return pieces
+
+    def _in_stride(self, reader: _Reader, inode: Inode, read: Span) -> list[_Piece]:
+        """Go on with the stride, or end it; the record that was meant for this read, which the file's end may cut."""
+        follows = reader.stride.follows(read) and not reader.has_failed
+        record = reader.records.pop(reader.stride.reads, None)
+        if record is not None:
+            self._release(record)
+        if follows:
+            for number, span in reader.stride.ahead(inode.size, self._room(reader)).items():
+                reader.records[number] = self._ask(inode, span)
+        else:
+            self._let_records_go(reader)
+        self._note_holding(reader)
+        return [] if record is None else [record]
+
+    async def _answer(self, reader: _Reader, inode: Inode, read: Span, pieces: list[_Piece]) -> Buffer | None:
         if not pieces or read.start < pieces[0].span.start or pieces[-1].span.end < read.end:
             return None
         await self._wait_for(pieces)
@@ -89,12 +126,6 @@ class ReadingAhead:
             return None
         now = self._inodes.known(inode.number)
         return joined(piece.within(read) for piece in pieces) if now and self._is_current(reader, now) else None
-
-    def drop(self, fh: int) -> None:
-        """Nothing that was read ahead through a handle will be read."""
-        reader = self._readers.pop(fh, None)
-        if reader is not None:
-            self._let_go(reader, FILE_BYTES_MAX)
 
     def _reader(self, fh: int, inode: Inode) -> _Reader:
         reader = self._readers.get(fh)
@@ -106,18 +137,25 @@ class ReadingAhead:
     def _is_current(self, reader: _Reader, inode: Inode) -> bool:
         return reader.changed == inode.changed and reader.forgotten == self._inodes.forgotten
 
-    def _ask_ahead(self, reader: _Reader, inode: Inode) -> None:
+    def _room(self, reader: _Reader) -> int:
+        """How much may be asked for by one who reads now; _note_holding() must follow."""
         reader.read_at = now = trio.current_time()
         self._holding.pop(reader, None)
         while self._holding and (oldest := next(iter(self._holding))).read_at < now - IDLE_S and self._is_short:
-            self._let_go(oldest, FILE_BYTES_MAX)
-        for span in reader.pattern.ahead(inode.size, HELD_BYTES_MAX - self._held_bytes):
-            piece = _Piece(span, self._client.ask(Read(inode.number, span.start, span.length)))
-            self._held_bytes += span.length
-            reader.pieces.append(piece)
-            piece.call.when_over(partial(self._answered, piece))
-        if reader.pieces:
+            self._let_all_go(oldest)
+        return HELD_BYTES_MAX - self._held_bytes
+
+    def _ask(self, inode: Inode, span: Span) -> _Piece:
+        piece = _Piece(span, self._client.ask(Read(inode.number, span.start, span.length)))
+        self._held_bytes += span.length
+        piece.call.when_over(partial(self._answered, piece))
+        return piece
+
+    def _note_holding(self, reader: _Reader) -> None:
+        if reader.pieces or reader.records:
             self._holding[reader] = None
+        else:
+            self._holding.pop(reader, None)
 
     @property
     def _is_short(self) -> bool:
@@ -133,16 +171,29 @@ class ReadingAhead:
     def _let_go(self, reader: _Reader, end: int) -> None:
         """Of the pieces that end there or before."""
         while reader.pieces and reader.pieces[0].span.end <= end:
-            piece = reader.pieces.popleft()
-            if piece.call.is_over:
-                self._held_bytes -= piece.span.length
-            else:
-                self._unanswered.add(piece)
-        if not reader.pieces:
-            self._holding.pop(reader, None)
+            self._release(reader.pieces.popleft())
+        self._note_holding(reader)
+
+    def _let_records_go(self, reader: _Reader) -> None:
+        while reader.records:
+            self._release(reader.records.popitem()[1])
+
+    def _let_all_go(self, reader: _Reader) -> None:
+        self._let_records_go(reader)
+        self._let_go(reader, FILE_BYTES_MAX)
+
+    def _release(self, piece: _Piece) -> None:
+        if piece.call.is_over:
+            self._held_bytes -= piece.span.length
+        else:
+            self._unanswered.add(piece)
+
+    def _comes_at_once(self, piece: _Piece) -> bool:
+        """Parking costs more than the daemon takes for a record that it has in memory."""
+        return piece.span.length < PIECE_BYTES and self._client.answer_comes(piece.call)
 
     async def _wait_for(self, pieces: list[_Piece]) -> None:
-        if all(piece.call.is_over for piece in pieces):
+        if all(piece.call.is_over or self._comes_at_once(piece) for piece in pieces):
             return
         with self._patience.bounded("the daemon did not answer a read within the bound", Read.__name__):
             for piece in pieces:
