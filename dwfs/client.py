@@ -107,6 +107,7 @@ class Client:
         self._line: _Line | None = None
         self.connections = 0  # made since the start
         self.leaves_whiteouts = False  # the daemon does
+        self.seed_of_hashes: int | None = None  # if it tells those of a directory
         self.measure_s = 0.0  # how often the daemon wants to hear what this mount counts
 
     @property
@@ -314,6 +315,7 @@ class Client:
         self._lasting.clear()
         self.connections += 1
         self.leaves_whiteouts = connection.welcome.leaves_whiteouts
+        self.seed_of_hashes = connection.welcome.seed if connection.welcome.tells_hashes else None
         self.measure_s = connection.welcome.measure_s
         TRACER.welcomed(connection.welcome.tracing, self._session)
         if not TRACER.is_on:

@@ -142,6 +142,14 @@ class SqliteFile:
             raise _fault(self._path, error) from error
         return None if row is None else unseal(self._path, key, row[0])
 
+    def get_all(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Those of some hundred rows that are there."""
+        try:
+            found = self._rows.execute(_select(len(keys)), list(map(bytearray, keys))).fetchall()
+        except SQL_ERRORS as error:
+            raise _fault(self._path, error) from error
+        return {key: unseal(self._path, key, sealed) for key, sealed in found}
+
     def page(self, start: bytes, end: bytes, rows_max: int, *, reverse: bool) -> list[tuple[bytes, bytes]]:
         """The first rows of [start, end), or the last ones from the end backwards."""
         try:
@@ -329,6 +337,10 @@ def _statements(rows: Iterable[tuple[bytes, bytes | None]]) -> Iterator[tuple[st
         yield _replace(len(puts) // 2), puts
     if deletes:
         yield _delete(len(deletes)), deletes
+
+
+def _select(rows: int) -> str:
+    return f"SELECT k, v FROM kv WHERE k IN ({','.join('?' * rows)})"  # noqa: S608 (placeholders only)
 
 
 def _replace(rows: int) -> str:

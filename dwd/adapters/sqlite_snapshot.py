@@ -6,7 +6,7 @@ It must be opened in the process that owns the store. A long life lets SQLite's 
 import os
 import sqlite3
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -40,6 +40,10 @@ class SqliteSnapshot:
         """The value, or None."""
         row = self._connection.execute(_GET, (key,)).fetchone()
         return None if row is None else unseal(self._path, key, row[0])
+
+    def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The value of each, or None."""
+        return list(map(self.get, keys))
 
     def put(self, key: bytes, value: bytes) -> None:
         """Never."""

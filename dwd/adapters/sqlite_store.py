@@ -11,7 +11,7 @@ of a pending key is hidden, too, and is discarded when that batch is set apart. 
 that the filter knows to be nowhere.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from itertools import islice
 from pathlib import Path
@@ -110,6 +110,14 @@ class SqliteStore:
         if value is None:
             self._names.missed(key)
         return value
+
+    def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The value of each, or None: the file is asked once for all, and the cache is left as it is."""
+        pending, flushed = self._pending.rows, self._flushed.rows
+        unchanged = [key for key in keys if key not in pending and key not in flushed]
+        self._file_reads += len(unchanged)
+        stored = self._file.get_all(unchanged)
+        return [pending[key] if key in pending else flushed.get(key, stored.get(key)) for key in keys]
 
     def put(self, key: bytes, value: bytes | None) -> None:
         """Set a value; None removes it."""

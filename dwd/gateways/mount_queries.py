@@ -19,12 +19,19 @@ _NUMBER: Final = attrgetter("number")
 QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
     wire.Lookup: attrgetter("parent"),
     **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
+    wire.ReadHashes: _NUMBER,
     wire.VolumeSpace: lambda _: ROOT,
 }
 
 
 AtOnce: TypeAlias = (
-    wire.Lookup | wire.GetInode | wire.ReadDirectory | wire.GetXattr | wire.ListXattrs | wire.VolumeSpace
+    wire.Lookup
+    | wire.GetInode
+    | wire.ReadDirectory
+    | wire.ReadHashes
+    | wire.GetXattr
+    | wire.ListXattrs
+    | wire.VolumeSpace
 )
 
 
@@ -36,7 +43,7 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     return ReadLevel.STRONG if type(request) is wire.Renew else None
 
 
-def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:
+def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one for each
     """What the state says. Raises NamespaceRefusal."""
     state = services.metadata.state
     match query:
@@ -46,6 +53,8 @@ def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.Entry
             return wire.Found(state.find_inode(number))
         case wire.ReadDirectory():
             return wire.EntryRows(*queries.list_rows(state, query.number, query.cookie, query.entries_max))
+        case wire.ReadHashes(number=number, start=start):
+            return wire.Hashes(*queries.list_hashes(state, number, start), state.volume.seed)
         case wire.GetXattr(number=number, name=name):
             value = state.find_xattr(state.inode(number).number, name)
             return failed(NamespaceRefusal(errno.ENODATA)) if value is None else wire.Value(value)

@@ -23,6 +23,7 @@ from dwd.wire import messages as wire
 Answer: TypeAlias = wire.Reply | wire.EntryRows | wire.Push
 _WAITING_MAX: Final = 256  # refuse; a mount has at most 100 requests of the kernel in hand
 _WAITING_BYTES_MAX: Final = 128 * MIB  # refuse; that they bring or will bring
+_OF_NAMES: Final = (wire.Lookup, wire.ReadDirectory, wire.ReadHashes)
 
 
 @attrs.define(eq=False)
@@ -54,7 +55,7 @@ class StrongQueries:
             return None
         number = about(request)
         realm = self.reads.realm_of(number)
-        if realm is not None or (number == ROOT and not isinstance(request, wire.Lookup | wire.ReadDirectory)):
+        if realm is not None or (number == ROOT and not isinstance(request, _OF_NAMES)):
             return realm  # the root itself is told however old it is: mounting and unmounting look at it
         return self.recent.realm_of(number)
 

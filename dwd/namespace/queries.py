@@ -15,6 +15,9 @@ from dwd.namespace import keys, records
 from dwd.namespace.state import State
 
 _ORDINAL_MAX = (1 << keys.COOKIE_ORDINAL_BITS) - 1
+HASHES_MAX = 2048  # of a page: it takes the daemon a third of what a page of entries does
+_KEPT_MAX = 8192  # entries of a directory whose inodes are worth the store's memory: a larger one would shed all else
+_INODES_AT_ONCE = 256
 
 
 def lookup(state: State, parent: InodeNumber, name: bytes) -> Inode | None:
@@ -57,7 +60,7 @@ def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tup
     resume, skip = _place(cookie)
     listed: list[ListedRow] = []
     hashed, ordinal, size = resume, -1, 0
-    for key, raw in _entry_rows(state, number, resume, limit + skip + 1):
+    for key, inode in _with_inodes(state, number, _entry_rows(state, number, resume, limit + skip + 1)):
         here = keys.entry_hash(key)
         ordinal = ordinal + 1 if here == hashed else 0
         hashed = here
@@ -65,11 +68,29 @@ def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tup
             continue
         if len(listed) == limit or size > DIRECTORY_PAGE_BYTES_MAX:
             return listed, False
-        inode = _inode_row(state, records.ENTRY.decode(raw).number)
+        if inode is None:
+            raise NamespaceRefusal(errno.ENOENT)
         size += len(key) + len(inode)
         place = keys.first_cookie(here) + min(ordinal, _ORDINAL_MAX)
         listed.append(ListedRow(keys.entry_name(key), place, msgspec.Raw(inode)))
     return listed, True
+
+
+def _with_inodes(
+    state: State, number: InodeNumber, entries: Iterator[tuple[bytes, bytes]]
+) -> Iterator[tuple[bytes, bytes | None]]:
+    """The key of each entry of a directory, and its inode as the store has it."""
+    directory = state.find_inode(number)
+    is_large = directory is not None and directory.size > _KEPT_MAX
+    while some := dict(islice(entries, _INODES_AT_ONCE)):
+        wanted = [keys.inode(records.ENTRY.decode(raw).number) for raw in some.values()]
+        yield from zip(some, state.store.get_once(wanted) if is_large else map(state.store.get, wanted), strict=True)
+
+
+def list_hashes(state: State, number: InodeNumber, start: int) -> tuple[tuple[int, ...], bool]:
+    """The next hashes of a directory's names that are not below `start`, and whether that was all."""
+    hashes = tuple(keys.entry_hash(key) for key, _ in _entry_rows(state, number, start, HASHES_MAX))
+    return hashes, len(hashes) < HASHES_MAX
 
 
 def numbers_listed(state: State, number: InodeNumber, cookie: int, limit: int) -> list[InodeNumber]:
@@ -117,11 +138,3 @@ def extents_within(state: State, number: InodeNumber, start: int, end: int) -> I
 def orphans(state: State, limit: int) -> list[InodeNumber]:
     """Some of the inodes that have no name."""
     return list(islice(state.orphans(), limit))
-
-
-def _inode_row(state: State, number: InodeNumber) -> bytes:
-    """An inode as the store has it. Raises NamespaceRefusal(ENOENT)."""
-    raw = state.store.get(keys.inode(number))
-    if raw is None:
-        raise NamespaceRefusal(errno.ENOENT)
-    return raw

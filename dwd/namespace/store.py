@@ -1,6 +1,6 @@
 """What the namespace keeps its state in: an ordered map. Memory and disk both serve (D3)."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 
@@ -9,6 +9,9 @@ class Store(Protocol):
 
     def get(self, key: bytes) -> bytes | None:
         """The value, or None."""
+
+    def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The get() of each of some hundred keys that are not wanted again soon."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a value."""

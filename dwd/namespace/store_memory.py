@@ -4,7 +4,7 @@ Rules: the same answers as every other Store (tests/contract/test_store.py holds
 order as bytes do. Pure.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -23,6 +23,10 @@ class MemoryStore:
         """The value, or None."""
         value: bytes | None = self._rows.get(key)
         return value
+
+    def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The value of each, or None."""
+        return list(map(self.get, keys))
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a value."""

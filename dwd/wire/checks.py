@@ -48,6 +48,7 @@ from dwd.wire.messages import (
     Mutation,
     Read,
     ReadDirectory,
+    ReadHashes,
     Request,
     Spans,
     Store,
@@ -88,6 +89,9 @@ def check_request(request: Request) -> None:
         case ReadDirectory():
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("cookie", request.cookie, 0, _NUMBER_MAX)
+        case ReadHashes():
+            _within("inode", request.number, 0, _NUMBER_MAX)
+            _within("hash", request.start, 0, _NUMBER_MAX)
         case Read():
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, _NUMBER_MAX)

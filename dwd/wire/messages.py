@@ -93,6 +93,13 @@ class ReadDirectory(msgspec.Struct, frozen=True, array_like=True, tag=4):
         return max(1, min(self.limit, DIRECTORY_PAGE_ENTRIES_MAX))
 
 
+class ReadHashes(msgspec.Struct, frozen=True, array_like=True, tag=19):
+    """The hashes of a directory's names that are not below `start` -> Hashes."""
+
+    number: InodeNumber
+    start: int
+
+
 class GetXattr(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """An extended attribute -> Value; Failed with ENODATA when it is not set."""
 
@@ -214,6 +221,7 @@ Request: TypeAlias = (
     | Measured
     | Spans
     | Renew
+    | ReadHashes
 )
 
 
@@ -239,6 +247,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     seed: int | None = None  # of name hashes, which order a directory
     leaves_whiteouts: bool = False  # it knows LeaveWhiteout
     leases: bool = False  # it knows TakeLease, ReturnLeases and Renew
+    tells_hashes: bool = False  # it knows ReadHashes
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
@@ -259,6 +268,14 @@ class EntryRows(msgspec.Struct, frozen=True, array_like=True, tag=34):
 
     entries: list[ListedRow]
     complete: bool
+
+
+class Hashes(msgspec.Struct, frozen=True, array_like=True, tag=46):
+    """The next of them, in order; `complete` when nothing follows, and only then may there be none."""
+
+    hashes: tuple[int, ...]
+    complete: bool
+    seed: int  # a volume that joins regions takes theirs
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, tag=35):
@@ -333,7 +350,7 @@ class Lasting(msgspec.Struct, frozen=True, array_like=True, tag=45):
     inode: Inode | None
 
 
-_OfQueries: TypeAlias = Found | Lasting | Entries | Value | Names | Bytes | Space | Standing
+_OfQueries: TypeAlias = Found | Lasting | Entries | Hashes | Value | Names | Bytes | Space | Standing
 Reply: TypeAlias = Welcome | _OfQueries | Changed | Stored | Leased | Acknowledged | Failed
 
 

@@ -9,7 +9,7 @@ inode may have another protection there than here; nobody is shown that, and byt
 """
 # ruff: noqa: ARG002  the signatures are those of State and Store
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 from typing import Final
 
 from dwd.model.ids import InodeNumber, LogIndex
@@ -40,6 +40,10 @@ class _Elsewhere:
         """There is no volume record: counters are the daemon's."""
         if key == keys.VOLUME:
             return None
+        raise Unknown
+
+    def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Inodes of a listing."""
         raise Unknown
 
     def put(self, key: bytes, value: bytes) -> None:

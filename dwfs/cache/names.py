@@ -2,7 +2,7 @@
 
 While nobody else may change it, a directory of which as many names are known as it has entries is known whole: every
 other name in it is free. So nothing has to be remembered of a directory but its names, and one that was shed makes its
-directory less than whole.
+directory less than whole. Of one that is not whole, a filter may know which names are free (dwfs.cache.name_filters).
 
 An answer of the daemon may be older than what was done to the directory meanwhile: whoever asks notes how many changes
 there had been (`asked`). What was changed here since counts more; and where it is not known any more what that was,
@@ -16,8 +16,10 @@ from typing import Final
 import attrs
 
 from dwd.model.ids import InodeNumber
+from dwfs.cache.name_filters import NameFilters
 
 NAMES_MAX: Final = 1 << 17  # about 20 MiB; each directory counts as one, too. Shed: who was changed longest ago
+LEARNT_MAX: Final = NAMES_MAX // 4  # entries of a directory whose names are remembered from a listing
 _SHED_PART: Final = 16  # of them at once
 _MISSES: Final = (2, 16, 128)  # free names that the daemon was asked for: then a directory may be worth reading
 _READ_FOR_EACH: Final = 1024  # entries
@@ -41,11 +43,15 @@ class NameCache:
         self._names_max = names_max
         self._count = 0
         self._changes = 0  # the last change of any directory that is not remembered
+        self.filters: Final = NameFilters()
 
     def get(self, parent: InodeNumber, name: bytes) -> InodeNumber | None:
         """The inode under a name, or FREE; None: that is not known."""
         directory = self._directories.get(parent)
-        return None if directory is None else directory.names.get(name)
+        number = None if directory is None else directory.names.get(name)
+        if number is None and (its := self.filters.get(parent)) is not None and its.lacks(name):
+            return FREE
+        return number
 
     def is_whole(self, parent: InodeNumber, entries: int) -> bool:
         """Whether all names of a directory are known, which has so many."""
@@ -61,6 +67,7 @@ class NameCache:
         """A name leads there since this change, which was made here; FREE: nowhere."""
         directory = self._directory(parent)
         directory.changed = change
+        self.filters.changed(parent, name)
         self._set(directory, name, number)
         self._shed()
 
@@ -68,6 +75,7 @@ class NameCache:
         """What the name leads to since this change is not known, or need not be."""
         directory = self._directory(parent)
         directory.changed = directory.lost = change
+        self.filters.changed(parent, name)
         self._unset(directory, name)
         self._shed()
 
@@ -92,6 +100,7 @@ class NameCache:
 
     def forget(self, parent: InodeNumber, change: int) -> None:
         """Forget the names of one directory; what was asked before this change is not learnt any more."""
+        self.filters.forget(parent)
         directory = self._directories.get(parent)
         if directory is not None:
             self._count -= len(directory.names)
@@ -100,6 +109,7 @@ class NameCache:
     def clear(self, change: int) -> None:
         """Forget all; what was asked before this change is not learnt any more."""
         self._directories.clear()
+        self.filters.clear()
         self._count = 0
         self._changes = change
 

@@ -11,7 +11,7 @@ from dwd.wire.messages import Barrier, Entries, ReadDirectory
 from dwfs.answers import expect
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import Asked
-from dwfs.cache.names import NAMES_MAX, NameCache
+from dwfs.cache.names import LEARNT_MAX, NameCache
 from dwfs.cache.pages import DOT_COOKIE, DOT_DOT_COOKIE, DirectoryPage
 from dwfs.cache.references import References
 from dwfs.calls import Call
@@ -23,8 +23,6 @@ from dwfs.handles import DirectoryHandle, Handles
 from dwfs.lately import LATELY, listed
 
 _FIRST_ENTRIES: Final = 256  # of a listing: more than the kernel takes at a time, and the next page is on its way then
-
-_LEARNT_MAX: Final = NAMES_MAX // 4  # entries of a directory whose names are remembered from a listing
 
 Take: TypeAlias = Callable[[bytes, Inode, int], bool]  # name, inode, cookie behind it; False: there is no room
 
@@ -116,7 +114,7 @@ class Directories:
     def read_names(self, number: InodeNumber, entries_max: int) -> None:
         """Ask for all names of a directory in which free ones are looked for, and go on; not if it has too many."""
         directory = self._inodes.cache.get(number)
-        if directory is not None and directory.size <= min(entries_max, _LEARNT_MAX):
+        if directory is not None and directory.size <= min(entries_max, LEARNT_MAX):
             self._read_names(number, 0)
 
     def _read_names(self, number: InodeNumber, position: int) -> None:
@@ -172,7 +170,7 @@ class Directories:
     def _learn_names(self, number: InodeNumber, entries: Entries, asked: Asked) -> None:
         """So that names which are not there need not be asked for; a directory that is too large would shed others."""
         directory = self._inodes.cache.get(number)
-        if directory is not None and directory.size <= _LEARNT_MAX and self._coherence.may_keep(number, asked.changes):
+        if directory is not None and directory.size <= LEARNT_MAX and self._coherence.may_keep(number, asked.changes):
             self._names.learn(number, ((entry.name, entry.inode.number) for entry in entries.entries), asked.changes)
 
     async def _dots(self, number: InodeNumber) -> list[tuple[bytes, Inode, int]]:

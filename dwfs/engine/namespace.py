@@ -38,6 +38,7 @@ from dwfs.engine.files import CAPABILITIES, Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.orphans import Orphans
+from dwfs.engine.surveying import Surveys
 from dwfs.handles import Handles
 
 _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
@@ -81,6 +82,7 @@ class Namespace:
         self._torn = handles.torn
         self._files = files
         self._directories = directories
+        self._surveys = Surveys(client=client, coherence=coherence, inodes=inodes, filters=names.filters)
 
     async def lookup(self, parent: InodeNumber, name: bytes) -> Inode | None:
         """The inode under a name, or None. What is found the kernel knows from now on."""
@@ -245,6 +247,7 @@ class Namespace:
             self._names.learn(parent, ((name, FREE if inode is None else inode.number),), asked.changes)
         if is_kept and inode is None:
             self._directories.read_names(parent, self._names.missed(parent))
+            self._surveys.missed(parent)
         return None if inode is None else await self._inodes.current(inode, asked)
 
     def _is_free(self, parent: InodeNumber, name: bytes) -> bool:

@@ -1,6 +1,6 @@
 """Bytes that the daemon has, of files with nothing dirty: from the nearest place that has them.
 
-That is the blocks in memory, the disk cache, what was asked for at the open or ahead of the reader, and then the daemon.
+That is the blocks in memory, the disk cache, what was asked for at the open or ahead of a reader, and then the daemon.
 Blocks and what is ahead count only while the inode is trusted; the others also by a revision that was just asked for.
 """
 

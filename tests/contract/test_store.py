@@ -202,6 +202,11 @@ class StoreMachine(RuleBasedStateMachine, Generic[StoreKind]):
         """One row is the same in both."""
         assert self.store.get(key) == self.model.get(key)
 
+    @rule(keys=st.lists(_KEYS, max_size=6))
+    def get_once(self, keys: list[bytes]) -> None:
+        """So are several, in the order in which they are asked for."""
+        assert self.store.get_once(keys) == list(map(self.model.get, keys))
+
     @rule(start=_KEYS, end=_KEYS, limit=st.integers(0, 4))
     def range(self, start: bytes, end: bytes, limit: int) -> None:
         """A range is the same in both."""

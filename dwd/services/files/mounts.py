@@ -267,6 +267,7 @@ class Mounts:
             seed=self._metadata.state.volume.seed,
             leaves_whiteouts=self.leaves_whiteouts,
             leases=True,
+            tells_hashes=True,
         )
 
     async def _recall(self, mount: Mount) -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.limits import DIRECTORY_PAGE_BYTES_MAX
-from dwd.namespace import keys
+from dwd.namespace import keys, queries
 from dwd.namespace.commands import Rename, Unlink
 from dwd.namespace.queries import extents_within, list_directory, list_rows, list_xattrs, lookup, orphans
 from dwd.namespace.store_memory import MemoryStore
@@ -122,6 +122,23 @@ class CountingStore(MemoryStore):
         for row in super().range(start, end, limit):
             self.rows += 1
             yield row
+
+
+def test_a_large_directory_is_listed_alike_but_not_row_by_row(volume: Volume, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The store is asked for the inodes of some hundred entries at once."""
+    for i in range(600):
+        volume.make(b"%d" % i)
+    listed = list_directory(volume.state, ROOT, 0, 1024)
+    asked: list[int] = []
+    get_once = volume.store.get_once
+
+    def counted(wanted: list[bytes]) -> list[bytes | None]:
+        asked.append(len(wanted))
+        return get_once(wanted)
+
+    monkeypatch.setattr(queries, "_KEPT_MAX", 500)
+    monkeypatch.setattr(volume.store, "get_once", counted)
+    assert (list_directory(volume.state, ROOT, 0, 1024), asked) == (listed, [256, 256, 88])
 
 
 def test_listing_is_linear() -> None:

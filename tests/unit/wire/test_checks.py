@@ -62,6 +62,8 @@ def test_numbers_that_no_inode_has(number: int) -> None:
         wire.GetInode(wrong),
         wire.ReadDirectory(wrong, 0, 1),
         wire.ReadDirectory(ROOT, number, 1),
+        wire.ReadHashes(wrong, 0),
+        wire.ReadHashes(ROOT, number),
         wire.GetXattr(wrong, b"a"),
         wire.ListXattrs(wrong),
         wire.Read(wrong, 0, 1),
@@ -213,13 +215,14 @@ REQUESTS = st.one_of(
     st.builds(wire.Lookup, NUMBERS, RAW),
     st.builds(wire.GetInode, NUMBERS),
     st.builds(wire.ReadDirectory, NUMBERS, NUMBERS, st.integers(1, 9)),
+    st.builds(wire.ReadHashes, NUMBERS, NUMBERS),
     st.builds(wire.GetXattr, NUMBERS, RAW),
     st.builds(wire.ListXattrs, NUMBERS),
     st.builds(wire.Read, NUMBERS, NUMBERS, NUMBERS),
 )
 
 
-def perform(volume: Volume, request: wire.Request) -> None:
+def perform(volume: Volume, request: wire.Request) -> None:  # noqa: PLR0912, C901 - one case a request
     """What the daemon does with a request, less its disks."""
     check_request(request)
     state = volume.state
@@ -238,6 +241,8 @@ def perform(volume: Volume, request: wire.Request) -> None:
             state.find_inode(request.number)
         case wire.ReadDirectory():
             queries.list_directory(state, request.number, request.cookie, request.limit)
+        case wire.ReadHashes():
+            queries.list_hashes(state, request.number, request.start)
         case wire.GetXattr():
             state.find_xattr(state.inode(request.number).number, request.name)
         case wire.ListXattrs():

@@ -64,6 +64,7 @@ REQUESTS_OF_1_10: Final = len(REQUESTS)
 REQUESTS.append(wire.Renew())
 REQUESTS.append(wire.Mutate(RequestNumber(9), RequestNumber(8), TakeLease((NUMBER,), writes=True, count=16)))
 REQUESTS.append(wire.Mutate(RequestNumber(10), RequestNumber(9), ReturnLeases((LeaseId(300),))))
+REQUESTS.append(wire.ReadHashes(NUMBER, 1 << 54))
 CONTEXT: Final = b"t" * 16 + b"s" * 8
 ANSWERS: list[wire.Reply | wire.Push] = [
     wire.Welcome(
@@ -80,6 +81,7 @@ ANSWERS: list[wire.Reply | wire.Push] = [
         seed=1 << 60,
         leaves_whiteouts=True,
         leases=True,
+        tells_hashes=True,
     ),
     wire.Found(INODE),
     wire.Found(None),
@@ -101,7 +103,7 @@ ANSWERS.append(wire.Leased(LeaseId(300), (NUMBER,), (INODE,), InodeNumber(20), I
 ANSWERS.append(wire.Standing((LeaseId(300),), (LeaseId(301),)))
 ANSWERS.append(wire.LeasesRecalled((LeaseId(301),)))
 ANSWERS.append(wire.Logged(RequestNumber(6)))
-ANSWERS += [wire.Lasting(INODE), wire.Stirred()]
+ANSWERS += [wire.Lasting(INODE), wire.Stirred(), wire.Hashes((5, 1 << 54), complete=False, seed=1 << 60)]
 
 
 def test_every_message_has_an_example() -> None:
@@ -128,7 +130,15 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/FORMATS.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.14.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.15.txt").read_text().splitlines()
+
+
+def test_what_was_said_before_hashes_were_told() -> None:
+    """A daemon of then is not asked for any; all else is said as it was."""
+    before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (14, 15))
+    (old,) = set(before) - set(now)
+    assert isinstance(ANSWERS[0], wire.Welcome)
+    assert wire.decode_answer(bytes.fromhex(old.split()[1])) == replace(ANSWERS[0], tells_hashes=False)
 
 
 def test_what_was_said_before_answers_lasted() -> None:
@@ -186,7 +196,7 @@ def test_what_was_said_before_numbers_were_lent() -> None:
 def _as_before(message: object) -> object:
     match message:
         case wire.Welcome():
-            return replace(message, lends=False, seed=None, leaves_whiteouts=False, leases=False)
+            return replace(message, lends=False, seed=None, leaves_whiteouts=False, leases=False, tells_hashes=False)
         case wire.Measured():
             return replace(message, figures=MountFigures(1, 2, 3, 4, 5, 0.5, 6))
         case _:
@@ -237,7 +247,7 @@ def test_what_was_said_before_there_were_leases() -> None:
     before, now = ((GOLDEN / f"mount_messages_v1.{version}.txt").read_text().splitlines() for version in (10, 11))
     (old,) = set(before) - set(now)
     assert isinstance(ANSWERS[0], wire.Welcome)
-    assert wire.decode_answer(bytes.fromhex(old.split()[1])) == replace(ANSWERS[0], leases=False)
+    assert wire.decode_answer(bytes.fromhex(old.split()[1])) == replace(ANSWERS[0], leases=False, tells_hashes=False)
 
 
 def test_a_request_in_an_envelope() -> None:

@@ -18,7 +18,7 @@ from dwd.model.ids import InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
 from dwd.namespace.commands import FileData, MakeNode, OpenSession, Reap, StoreData, TakeNumbers
 from dwd.namespace.outcomes import Done, Refused
-from dwd.namespace.queries import list_directory
+from dwd.namespace.queries import list_directory, list_hashes
 from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwfs.calls import Call
@@ -49,6 +49,8 @@ class FakeClient(Client):
         self.arriving.set()
         self.declines: deque[DwError] = deque()  # what becomes of the next that nobody waits for
         self.leaves_whiteouts = True
+        self.seed_of_hashes = self.volume.state.volume.seed
+        self.surveys: deque[tuple[Call, wire.Hashes]] = deque()  # answers that a test is to deliver
         self.is_away = False
         self.connections = 1
         self.is_deaf = False  # no directory may be asked for
@@ -175,6 +177,11 @@ class FakeClient(Client):
         """Answered at once: what comes later is then older than it looks, as on a socket."""
         if isinstance(request, wire.Read):
             return self._read_ahead(request)
+        if isinstance(request, wire.ReadHashes):
+            state, call = self.volume.state, Call(0, request, [], 0.0, 0.0, 0)
+            hashes, complete = list_hashes(state, request.number, request.start)
+            self.surveys.append((call, wire.Hashes(hashes, complete, state.volume.seed)))
+            return call
         assert isinstance(request, wire.ReadDirectory)
         assert not self.is_deaf
         listed, complete = list_directory(self.volume.state, request.number, request.cookie, _PAGE_ENTRIES)
@@ -196,6 +203,9 @@ class FakeClient(Client):
         call.failure = failure
         assert call.heard is not None
         call.heard(call)
+
+    def answer_comes(self, call: Call) -> bool:
+        return call.reply is not None
 
     async def answer_to(self, call: Call) -> wire.Reply:
         await trio.lowlevel.checkpoint()

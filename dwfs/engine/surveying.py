@@ -1,0 +1,54 @@
+"""Ask the daemon for the hashes of a directory in which many free names are looked for (dwfs.cache.name_filters).
+
+Rules: only while the volume is ours alone; a lease may be gone before that has paid. One page is asked for at a time,
+for whoever else asks waits behind it. It is only meant to save time, so its failure is nobody's error. What voids the
+names that are known voids the filter, and ends its survey.
+"""
+
+import math
+from functools import partial
+
+from dwd.model.ids import InodeNumber
+from dwd.wire.messages import Hashes, ReadHashes
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.name_filters import NameFilter, NameFilters
+from dwfs.cache.names import LEARNT_MAX
+from dwfs.calls import Call
+from dwfs.client import Client
+from dwfs.engine.inodes import Inodes
+
+
+class Surveys:
+    """Of a mount. It has no task: lookups begin one, and each answer asks for the next."""
+
+    def __init__(self, *, client: Client, coherence: Coherence, inodes: Inodes, filters: NameFilters) -> None:
+        self._client = client
+        self._coherence = coherence
+        self._inodes = inodes
+        self._filters = filters
+        self._is_asking = False
+
+    def missed(self, parent: InodeNumber) -> None:
+        """The daemon was asked for a name that is free."""
+        seed, directory = self._client.seed_of_hashes, self._inodes.cache.get(parent)
+        if seed is None or directory is None or not self._coherence.exclusive:
+            return
+        if self._filters.missed(parent, directory.size, is_small=directory.size <= LEARNT_MAX) and not self._is_asking:
+            self._ask(parent, self._filters.begin(parent, directory.size, seed), 0)
+
+    def _ask(self, parent: InodeNumber, its: NameFilter, start: int) -> None:
+        self._is_asking = True
+        self._client.ask(ReadHashes(parent, start)).when_over(partial(self._heard, parent, its))
+
+    def _heard(self, parent: InodeNumber, its: NameFilter, call: Call) -> None:
+        self._is_asking = False
+        if self._filters.get(parent) is not its:
+            return
+        if not isinstance(call.reply, Hashes) or call.reply.seed != its.seed:
+            self._filters.forget(parent)
+        elif call.reply.complete:
+            its.told(call.reply.hashes, math.inf)
+        else:
+            passed = call.reply.hashes[-1] + 1
+            its.told(call.reply.hashes, passed)
+            self._ask(parent, its, passed)
