@@ -68,7 +68,7 @@ def test_records_that_do_not_lie_on_pages_are_foreseen_too(first: int, length: i
         named |= _read(stride, read.start, read.length)
         record = named.get(stride.reads, Span(0, 0))
         missed += not record.start <= read.start < read.end <= record.end
-        if read.length <= SMALL_BYTES_MAX:
+        if length <= SMALL_BYTES_MAX - PAGE_BYTES:  # small, however it lies on its pages
             assert record.start % BLOCK_BYTES == record.end % BLOCK_BYTES == 0
     assert missed <= STEPS_LEAST + 1 + RECORDS_MAX
 
