@@ -107,6 +107,7 @@ class Client:
         self._line: _Line | None = None
         self.connections = 0  # made since the start
         self.leaves_whiteouts = False  # the daemon does
+        self.seed_of_hashes: int | None = None  # if it tells those of a directory
         self.measure_s = 0.0  # how often the daemon wants to hear what this mount counts
 
     @property
@@ -217,7 +218,7 @@ class Client:
         Whoever finds none has to wait in stored(): nobody else keeps the bytes.
         """
         call = self._begin(Store(self._calls.number(logged), self._calls.answered(), files, durable), patient=True)
-        if self._answer_comes(call):
+        if self.answer_comes(call):
             _keep(call)
         return call
 
@@ -234,7 +235,7 @@ class Client:
 
     async def answer_to(self, call: Call) -> Reply:
         """The answer to what was asked. Raises as call()."""
-        if not call.is_over and not self._answer_comes(call):
+        if not call.is_over and not self.answer_comes(call):
             await self._wait_parked(call)
         return call.result()
 
@@ -263,7 +264,7 @@ class Client:
     async def _exchange(self, call: Call) -> Call:
         if self._line is not None:
             self._send(self._line, call)
-            if not _is_bulk(call) and self._answer_comes(call):
+            if not _is_bulk(call) and self.answer_comes(call):
                 return call
         await self._wait_parked(call)
         return call
@@ -272,7 +273,7 @@ class Client:
         await self._calls.wait(call)
         self._answers.came_after(trio.current_time() - call.since)
 
-    def _answer_comes(self, call: Call) -> bool:
+    def answer_comes(self, call: Call) -> bool:
         """Wait for the answer without giving way, while nothing else asks for attention."""
         words = self._calls.early_words
         while call.reply is None and self._line is not None and words == self._calls.early_words:
@@ -314,6 +315,7 @@ class Client:
         self._lasting.clear()
         self.connections += 1
         self.leaves_whiteouts = connection.welcome.leaves_whiteouts
+        self.seed_of_hashes = connection.welcome.seed if connection.welcome.tells_hashes else None
         self.measure_s = connection.welcome.measure_s
         TRACER.welcomed(connection.welcome.tracing, self._session)
         if not TRACER.is_on:
