@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber
-from dwd.model.inode import Inode
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.segment import Extent
 from dwd.namespace import keys, records, region_rows
@@ -19,9 +18,9 @@ from dwd.namespace.sessions import WITH_COVERING, all_nodes_are
 from dwd.namespace.state import State
 
 
-def is_wanted(state: State, inode: Inode) -> bool:
+def is_wanted(state: State, number: InodeNumber) -> bool:
     """Whether missing bytes that are laid in a file cover what stands there."""
-    realm = region_rows.realms(state).get(inode.realm)
+    realm = region_rows.realms(state).get(region_rows.realm_of(state, number))
     return realm is not None and is_promised(realm) and all_nodes_are(state, WITH_COVERING)
 
 

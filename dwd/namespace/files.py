@@ -19,6 +19,7 @@ from dwd.namespace.commands import FileData, ForgetSegments, Reap, Relocate, Rel
 from dwd.namespace.epochs import check_epoch
 from dwd.namespace.merge_rows import is_unsettled
 from dwd.namespace.outcomes import Done
+from dwd.namespace.queries import extents_within
 from dwd.namespace.state import State
 
 _PAGE_ROWS = 1024  # read at a time, so that a truncate of a large file needs bounded memory
@@ -34,6 +35,7 @@ class ExtentEdit:
         self._inline: Counter[InodeNumber] = Counter()
         self._missing: dict[InodeNumber, int] = {}
         self._stored = 0
+        self._lifted: list[tuple[InodeNumber, int, int]] = []  # from where to where bytes were missing
 
     def put(self, number: InodeNumber, offset: int, extent: Extent) -> None:
         """Lay an extent where nothing is."""
@@ -80,10 +82,24 @@ class ExtentEdit:
             self._freed[extent.segment] += extent.length
 
     def lift(self, number: InodeNumber, offset: int) -> None:
-        """Take away the extent that begins at `offset`, if there is one."""
+        """Take away the extent that begins at `offset`, if there is one, for a change that is taken back."""
         extent = self._state.find_extent(number, offset)
         if extent is not None:
-            self.remove(number, offset, extent)
+            self.drop(number, extent, extent.length)
+            self._state.delete(keys.extent(number, offset))
+            if extent.missing:
+                self._lifted.append((number, offset, offset + extent.length))
+
+    def taken_back(self) -> None:
+        """All extents are as before that change: covered bytes stay where missing ones stand again."""
+        lifted, self._lifted = self._lifted, []
+        for number, start, end in lifted:
+            position = start
+            for offset, extent in list(extents_within(self._state, number, start, end)):
+                if extent.missing:
+                    self._end_covered(number, position, offset)
+                    position = offset + extent.length
+            self._end_covered(number, position, end)
 
     def remove(self, number: InodeNumber, offset: int, extent: Extent) -> None:
         """Take away an extent that is there."""
@@ -99,7 +115,7 @@ class ExtentEdit:
     def cut(self, number: InodeNumber, start: int, end: int, *, covers: bool = False) -> int:
         """Make [start, end) of a file a hole; says how many bytes extents held there.
 
-        `covers`: missing bytes will be laid there, and those that go are kept under them.
+        `covers`: missing bytes will be laid there, and those that go are kept under them, if they are promised.
         """
         state = self._state
         before = state.extent_at(number, start)
@@ -129,7 +145,7 @@ class ExtentEdit:
         if stop > end:
             self._state.put_extent(number, end, extent.part(end - offset, stop - end))
         self.drop(number, extent, last - first)
-        if covers and not extent.missing:
+        if covers and not extent.missing and covering.is_wanted(self._state, number):
             part = extent.part(first - offset, last - first)
             covering.keep(self._state, number, first, part)
             self.hold(part)
@@ -221,8 +237,7 @@ def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pi
             continue  # an empty extent would stand in the place of what begins there
         end = offset + extent.length
         if offset < size:
-            covers = extent.missing and covering.is_wanted(state, inode)
-            allocated -= edit.cut(inode.number, offset, end, covers=covers)
+            allocated -= edit.cut(inode.number, offset, end, covers=extent.missing)
         edit.put(inode.number, offset, extent)
         allocated += extent.length
         size = max(size, end)

@@ -207,6 +207,7 @@ def _take_back(state: State, stamp: Stamp, freed: Counter[SegmentId], ours: dict
         edit.release(record.source)
     for key, old in entangling.step_out(state, stamp, record).items():
         _restore(state, edit, key, old, ours)
+    edit.taken_back()
     edit.finish()
     state.undo = None
     for number in record.touched:

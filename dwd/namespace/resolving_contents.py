@@ -170,6 +170,7 @@ class Writing(Naming):
                 elif key == keys.inode(number) and merge_rows.is_by_name(state):
                     # The file was made for that write. Older versions leave its size, and all nodes must do alike.
                     before = replace(state.inode(number), size=0, allocated=0)
+            edit.taken_back()
         edit.finish()
         if before is not None:
             state.change(state.inode(number), size=before.size, allocated=before.allocated)

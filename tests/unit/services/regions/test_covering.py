@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import GeoLevel, RealmMode, RegionStanding
 from dwd.model.segment import NOWHERE
-from dwd.namespace import keys, missing
+from dwd.namespace import covering, keys, missing
 from dwd.namespace.commands import FileData, ForgetSegments, Reap, Replicate, SetAttributes, StoreData, Transfer, Unlink
 from dwd.namespace.passing import passed
 from dwd.namespace.realms import shown
@@ -279,3 +279,42 @@ async def test_where_all_regions_write(seed: int, autojump_clock: MockClock) -> 
         await pair.away.replicating().run()
     assert away.read(quiet) == b"old bytes"
     away.check()
+
+
+async def test_they_stay_when_a_later_write_is_taken_back(autojump_clock: MockClock) -> None:
+    """A change that comes late has that done: the missing bytes beside that write are lifted, and laid again."""
+    pair = Pair()
+    home, away = pair.home.site, pair.away.site
+    home.write(pair.file, 0, b"old bytes")
+    home.do(replace(shown(pair.home.realm), mode=RealmMode.ACTIVE_ACTIVE, level=GeoLevel.QUORUM))
+    ship(home, away)
+
+    async def ship_without_bytes() -> None:
+        after = cursor(away, home)
+        entries = tuple(map(passed, (await pair.home.feeding.feed(away.region, AskFeed(after, 0))).entries))
+        away.do(Replicate(home.region, after, entries, entries[-1].index))
+
+    home.write(pair.file, 0, b"NEW BYTES")
+    await ship_without_bytes()
+    home.do(SetAttributes(pair.file, mode=0o600))
+    away.state.volume.clock = home.state.volume.clock + 9 * STEP_NS
+    away.write(pair.file, 0, b"X")
+    await ship_without_bytes()
+    away.check()
+    await pair.away.stand(pair.home, RegionStanding.REMOVED)
+    with trio.move_on_after(20):
+        await pair.away.replicating().run()
+    assert away.read(pair.file) == b"Xld bytes"
+    away.check()
+
+
+async def test_they_stay_under_other_missing_ones(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+    """Also while no more are covered: a node is joining, of which no version is known yet."""
+    async with _regions() as regions:
+        regions.write(0, b"FIRST")
+        regions.ship_without_bytes()
+        with monkeypatch.context() as joining:
+            joining.setattr(covering, "all_nodes_are", lambda *_: False)
+            regions.write(0, b"NEW")
+            regions.ship_without_bytes()
+        assert await regions.lose_the_home() == b"old bytes"
