@@ -110,6 +110,7 @@ async def test_answers_do_not_wait_behind_the_bytes_of_files(tmp_path: Path, for
 async def test_bytes_are_not_waited_for_from_who_does_not_answer(tmp_path: Path) -> None:
     """They may take minutes; a question that is not answered says sooner that nothing passes."""
     async with linked(tmp_path) as link:
+        await link.fetch(b"")  # by the second connection: its greeting would count as a sign of life
         link.wire.delay_s = 3600
 
         async def ask(request: RegionRequest, seconds: float) -> None:
