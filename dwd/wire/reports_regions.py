@@ -71,6 +71,7 @@ class RealmRow(msgspec.Struct, frozen=True, kw_only=True):
     forwards: bool  # a change elsewhere is sent to the home; else it is refused
     epoch: int  # how often it has had another home, and 1
     fails_over: bool = False  # when most regions have lost its home, one of them takes its place
+    conflicts: str = ""  # what becomes of them, where all regions write; a witness does not know
 
 
 class RealmReport(Report, frozen=True, kw_only=True):

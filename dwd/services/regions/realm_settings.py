@@ -23,7 +23,9 @@ from dwd.model.limits import REALM_INODES_MAX
 from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.model.shown import shown_name
 from dwd.namespace import missing, outbox, region_rows
+from dwd.namespace.change_effects import LAST_WRITE_WINS, POLICY
 from dwd.namespace.comparing import NAMED_MAX
+from dwd.namespace.contested import MANUAL
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
 from dwd.namespace.records import RealmRecord
@@ -41,6 +43,8 @@ _ANSWER_S_MAX: Final = 5.0
 _COMES_S_MAX: Final = 60.0  # refuse: we are too far behind to take over without a pause that users notice
 _KNOWN_S_MAX: Final = 15.0  # until regions that have just joined know each other
 CLOSED_S_MAX: Final = 90.0  # longer than that: nobody took over
+_KEEP_BOTH: Final = b"keep-both"
+_VALUE_BYTES_SHOWN: Final = 40
 _MODES: Final[dict[RealmMode, GeoModeName]] = {RealmMode.HOME: "home", RealmMode.ACTIVE_ACTIVE: "active-active"}
 _LEVELS: Final[dict[GeoLevel, GeoLevelName]] = {
     GeoLevel.EVENTUAL: "eventual",
@@ -180,7 +184,19 @@ class RealmSettings:
             forwards=realm.forwards,
             epoch=realm.epoch,
             fails_over=bool(realm.voters),
+            conflicts=self._conflicts(realm),
         )
+
+    def _conflicts(self, realm: RealmRecord) -> str:
+        """A value that is no policy cannot be refused by the log: regions of an older version take it."""
+        state = self.regions.metadata.state
+        if realm.mode is not RealmMode.ACTIVE_ACTIVE or region_rows.is_witness(state):
+            return ""
+        value = state.find_xattr(realm.root, POLICY)
+        said = _KEEP_BOTH if value is None else value
+        if said in {_KEEP_BOTH, LAST_WRITE_WINS, MANUAL}:
+            return said.decode()
+        return f"keep-both, for `{shown_name(said[:_VALUE_BYTES_SHOWN])}` is no policy"
 
     async def rows(self) -> Iterator[RealmRow]:
         """All realms. A witness has no directories: it asks their homes where they are."""
@@ -333,7 +349,10 @@ _REFUSALS: Final[dict[int, tuple[type[RegionRefused | Overloaded], str]]] = {
     errno.ENOTDIR: (RegionRefused, "that is no directory: a file is as the directory that it is in"),
     errno.ENOTEMPTY: (
         RegionRefused,
-        f"there are more than {REALM_INODES_MAX} files in it: a directory of that size cannot be set apart",
+        (
+            f"there are more than {REALM_INODES_MAX} files in it: a directory of that size cannot be set apart; "
+            "say it of a new, empty directory and move the files there, or of smaller directories in it first"
+        ),
     ),
     errno.EXDEV: (
         RegionRefused,

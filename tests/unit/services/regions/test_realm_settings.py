@@ -11,6 +11,8 @@ from dwd.model.errors import NothingToDo, Overloaded, RegionRefused
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import ROOT_REALM, LagTarget, RegionId, RegionStanding
 from dwd.namespace import outbox, region_rows
+from dwd.namespace.change_effects import POLICY
+from dwd.namespace.commands import SetXattr
 from dwd.ports import RegionCalls
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.region_lag import RegionLag
@@ -146,3 +148,26 @@ async def test_a_realm_that_was_dissolved_has_no_home() -> None:
         region_rows.put_region(volume.state, replace(region, acked=volume.state.index))
     replicating = cast("Replicating", SimpleNamespace(progress={}))
     RegionLag(regions_of(volume), replicating, TrioClock(), lambda: True, tuple, {}, LagTarget()).check_removable("r2")
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [(None, "keep-both"), (b"manual", "manual"), (b"manaul\n", "keep-both, for `manaul\\x0a` is no policy")],
+)
+async def test_it_is_shown_what_becomes_of_conflicts(value: bytes | None, shown: str) -> None:
+    """A slip of the pen in that attribute is taken like any value, and went unnoticed."""
+    volume = group(TWO, THREE)
+    realms, top = settings(volume), volume.make(b"d", DIRECTORY).number
+    if value is not None:
+        volume.do(SetXattr(top, POLICY, value))
+    assert (await realms.set("/d", "home")).realm.conflicts == ""
+    assert (await realms.set("/d", "active-active")).realm.conflicts == shown
+
+
+async def test_what_to_do_with_a_directory_that_is_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The refusal says it."""
+    monkeypatch.setattr("dwd.namespace.realms.REALM_INODES_MAX", 1)
+    volume = group(TWO, THREE)
+    volume.make(b"f", parent=volume.make(b"d", DIRECTORY).number)
+    with pytest.raises(RegionRefused, match=r"more than 10000 files.*say it of a new, empty directory"):
+        await settings(volume).set("/d", "home")
