@@ -63,7 +63,7 @@ class BranchVerbs:
             raise await self.own.refuse_diff(request.conflict)
 
         async def resolve(request: ConflictResolveRequest) -> ConflictResolveReport:
-            return await self.own.resolve(request.conflict, request.keep, request.take)
+            return await self.own.resolve(request.conflict, request.keep, request.take, dry_run=request.dry_run)
 
         every = (led(CONFLICT_LS, show_all), led(CONFLICT_SHOW, show), led(CONFLICT_DIFF, diff))
         return {one.verb.name: one for one in (*every, led(CONFLICT_RESOLVE, resolve))}

@@ -182,6 +182,8 @@ def _led_conflicts(services: RegionVerbs) -> Iterator[Led]:
         return await conflicts.diff(request.conflict)
 
     async def resolve(request: verbs_conflicts.ConflictResolveRequest) -> ConflictResolveReport:
+        if request.dry_run:
+            return await conflicts.resolve(request.conflict, request.keep, request.take, dry_run=True)
         return await services.resolve_conflict(request.conflict, request.keep, request.take)
 
     yield led(verbs_conflicts.CONFLICT_LS, show_all)

@@ -79,8 +79,9 @@ class ConflictDiffReport(Report, frozen=True, kw_only=True):
 
 
 class ConflictResolveReport(Report, frozen=True, kw_only=True):
-    """What became of it."""
+    """What became of it, or (dry_run) would."""
 
     id: str
     path: str  # what has the name now
     removed: str = ""  # the path of a file that was removed
+    dry_run: bool = False

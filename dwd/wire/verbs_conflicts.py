@@ -31,8 +31,8 @@ class ConflictDiffRequest(Request, frozen=True, kw_only=True):
     conflict: Annotated[str, argument(_ID)]
 
 
-class ConflictResolveRequest(Request, frozen=True, kw_only=True):
-    """Ask to end a conflict."""
+class ConflictResolveRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
+    """Ask to end a conflict. What is not said is not sent: a leader of an older version knows no dry run."""
 
     conflict: Annotated[str, argument(_ID)]
     keep: Annotated[
@@ -40,6 +40,17 @@ class ConflictResolveRequest(Request, frozen=True, kw_only=True):
         option("winner: what has the name; loser: what was kept beside it takes the name; both: they stay as they are"),
     ] = None
     take: Annotated[str, option("this file takes the name, and both others are removed", PathKind.VOLUME)] = ""
+    dry_run: Annotated[bool, option("say what it would do, and do nothing")] = False
+
+    @property
+    def endangers(self) -> bool:
+        """Of a branch, whose id names its node: that is the only copy of any number of files."""
+        return ":" in self.conflict and self.keep == "winner" and not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """What it may cost, behind its name in a sentence."""
+        return "deletes all files of that branch for good"
 
 
 CONFLICT_LS: Final = Verb(
@@ -56,5 +67,5 @@ CONFLICT_DIFF: Final = Verb(
 )  # fmt: skip
 CONFLICT_RESOLVE: Final = Verb(
     "conflict resolve", "end a conflict: choose a file, keep both, or take a third",
-    ConflictResolveRequest, ConflictResolveReport, Permission.OWN, AuditClass.CHANGE,
+    ConflictResolveRequest, ConflictResolveReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip

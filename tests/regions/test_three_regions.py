@@ -49,7 +49,7 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
     (conflict,) = one.ask("conflict ls")["conflicts"]
     assert (conflict["kind"], conflict["region"], conflict["loser"]) == ("branch", "two", "one")
     assert one.ask("conflict show", conflict["id"])["branch"]["files"] == ["/only-here", "/d0/40"]
-    assert one.ask("conflict resolve", conflict["id"], "--keep", "winner")["removed"] == str(kept)
+    assert one.ask("conflict resolve", conflict["id"], "--keep", "winner", "--yes")["removed"] == str(kept)
     assert not list((one.data / "unshipped").iterdir())
     for site in (one, two, three):
         assert site.ask("fsck")["findings_total"] == 0

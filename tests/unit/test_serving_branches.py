@@ -121,3 +121,14 @@ async def test_a_node_that_hangs_does_not_hold_up_the_list(tmp_path: Path, autoj
     nodes = Nodes(tmp_path)
     nodes.hangs = True
     assert "node 3 has not said" in (await nodes.ask(CONFLICT_LS, ConflictListRequest())).warning
+
+
+async def test_a_person_is_asked_before_a_branch_goes(tmp_path: Path) -> None:
+    """It is the only copy of all that is in it. Of other conflicts nobody is asked, as ever."""
+    nodes, request = Nodes(tmp_path), ConflictResolveRequest(conflict=ID, keep="winner")
+    assert request.endangers
+    assert not ConflictResolveRequest(conflict=OTHER.id, keep="winner").endangers
+    would = await nodes.ask(CONFLICT_RESOLVE, msgspec.structs.replace(request, dry_run=True))
+    assert (would.removed, would.dry_run) == (str(nodes.folder), True)
+    assert await trio.Path(nodes.folder / "d").is_dir()
+    assert "dry_run" not in msgspec.to_builtins(request), "a leader of an older version refuses what it does not know"

@@ -89,13 +89,14 @@ class Branches:
         _, folder = await self._find(conflict)
         return NothingToDo(f"a branch is a folder of plain files: on node {self.node}, `diff -r {folder.path} MOUNT`")
 
-    async def resolve(self, conflict: str, keep: Keep | None, take: str) -> ConflictResolveReport:
+    async def resolve(self, conflict: str, keep: Keep | None, take: str, *, dry_run: bool) -> ConflictResolveReport:
         """Delete one. Raises UnknownConflict, StoreFailed; Refusal: something else was asked for."""
         name, folder = await self._find(conflict)
         if keep != "winner" or take:
             raise Refusal(f"a branch is not taken back as a whole: {self._advice(name, folder)}")
-        await trio.to_thread.run_sync(self.kept.remove, name)
-        return ConflictResolveReport(id=conflict, path="", removed=folder.path)
+        if not dry_run:
+            await trio.to_thread.run_sync(self.kept.remove, name)
+        return ConflictResolveReport(id=conflict, path="", removed=folder.path, dry_run=dry_run)
 
     async def _find(self, conflict: str) -> tuple[str, KeptFolder]:
         name = conflict.partition(":")[2]

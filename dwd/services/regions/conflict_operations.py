@@ -6,7 +6,7 @@ no other off the list whose file stays.
 """
 
 import errno
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from difflib import unified_diff
 from itertools import islice
@@ -197,7 +197,9 @@ class ConflictOperations:
 
     # ---- how it ends ----
 
-    async def resolve(self, conflict: str, keep: Keep | None, take: str) -> ConflictResolveReport:
+    async def resolve(
+        self, conflict: str, keep: Keep | None, take: str, *, dry_run: bool = False
+    ) -> ConflictResolveReport:
         """End a conflict.
 
         Raises:
@@ -217,13 +219,19 @@ class ConflictOperations:
             steps = [Rename(*kept, *place)]
         for step in steps:
             self._check(step, found)
+        if not dry_run:
+            await self._end(found, steps)
+        removed = self._path(kept) if Unlink(*kept) in steps else ""
+        return ConflictResolveReport(id=conflict, path=self._path(place), removed=removed, dry_run=dry_run)
+
+    async def _end(self, found: _Found, steps: Sequence[Rename | Unlink]) -> None:
         if not steps or is_manual(self._state, found.kept.number):
             await self._perform(SettleConflict(found.kept.number))  # where people choose neither can go before that
         for step in steps:
             await self._perform(step)
         if self._is_open(found.kept.number):  # it has the name now, and what it once lost to is a third that stays
             await self._perform(SettleConflict(found.kept.number))
-        return await self._report(conflict, place, kept, removed=Unlink(*kept) in steps)
+        await self.metadata.barrier()
 
     def _is_open(self, number: InodeNumber) -> bool:
         record = merge_rows.find_conflict(self._state, number)
@@ -279,13 +287,9 @@ class ConflictOperations:
                 raise NothingToDo("somebody has changed these files meanwhile: look again") from refusal
             raise
 
-    async def _report(self, conflict: str, place: Place, other: Place, *, removed: bool) -> ConflictResolveReport:
-        await self.metadata.barrier()
-        shown = [
-            shown_name(paths(self._state, [parent])[parent].rstrip(b"/") + b"/" + name)
-            for parent, name in (place, other)
-        ]
-        return ConflictResolveReport(id=conflict, path=shown[0], removed=shown[1] if removed else "")
+    def _path(self, place: Place) -> str:
+        parent, name = place
+        return shown_name(paths(self._state, [parent])[parent].rstrip(b"/") + b"/" + name)
 
 
 def _number(conflict: str) -> InodeNumber:

@@ -62,7 +62,7 @@ MATRIX = {
     "conflict ls": (Permission.OBSERVE, AuditClass.NONE),
     "conflict show": (Permission.OBSERVE, AuditClass.NONE),
     "conflict diff": (Permission.OPERATE, AuditClass.READ),
-    "conflict resolve": (Permission.OWN, AuditClass.CHANGE),
+    "conflict resolve": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "debug bundle": (Permission.OWN, AuditClass.READ),
     "metrics certificate": (Permission.OWN, AuditClass.CHANGE),
     "metrics show": (Permission.OBSERVE, AuditClass.NONE),
@@ -124,7 +124,8 @@ def least(verb: AnyVerb, **more: object) -> Request:
 def test_what_endangers_can_be_tried_first(verb: AnyVerb) -> None:
     """A verb that destroys has a dry run, which endangers nothing; no other verb ever asks."""
     options = {one.name for one in parameters(verb.request) if one.kind is bool}
-    everything = least(verb, **dict.fromkeys(options - {"dry_run", "cancel"}, True))
+    worst = {"conflict": "1:branch", "keep": "winner"} if verb.name == "conflict resolve" else {}
+    everything = least(verb, **dict.fromkeys(options - {"dry_run", "cancel"}, True), **worst)
     assert everything.endangers == (verb.audit is AuditClass.DESTRUCTIVE)
     if verb.audit is AuditClass.DESTRUCTIVE:
         assert not msgspec.structs.replace(everything, dry_run=True).endangers

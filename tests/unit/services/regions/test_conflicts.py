@@ -68,8 +68,10 @@ async def test_somebody_chooses(keep: Keep | None, take: str, expected: dict[byt
     (row,) = conflicts.list("").conflicts
     with pytest.raises(Refusal, match="that is not a third file"):
         await conflicts.resolve(row.id, None, "/f")
+    would = await conflicts.resolve(row.id, keep, take, dry_run=True)
     assert conflicts.list("").conflicts == (row,)
-    await conflicts.resolve(row.id, keep, take)
+    done = await conflicts.resolve(row.id, keep, take)
+    assert (would.path, would.removed, would.dry_run) == (done.path, done.removed, True)
     exchange(both, NOON + 10)
     assert names(eu) == names(us) == expected
     assert not conflicts.list("").conflicts
