@@ -51,19 +51,23 @@ class RegionMender:
                     await self.mend()
                 rest_s, due = min(2 * rest_s, _REST_S_MAX), trio.current_time() + rest_s
 
-    async def mend(self) -> None:
-        """Ask for all of them once. Raises DwError."""
+    async def mend(self) -> set[InodeNumber]:
+        """Ask for all of them once; returns the files of which it has bytes that it cannot read. Raises DwError."""
+        unreadable: set[InodeNumber] = set()
         after, lost_there = InodeNumber(0), self._way.progress.lost_there
         for number in [one for one in lost_there if not missing.has_missing(self._state, one)]:
             del lost_there[number]
         while files := missing.files_after(self._state, after, _ROWS):
             for number, _ in files:
                 changed = missing.changed(self._state, number)
-                with suppress(SegmentLost):  # what it cannot read of one file keeps no other from coming
+                try:
                     if await self._mend(number):
                         lost_there[number] = changed
+                except SegmentLost:  # that keeps no other file from coming
+                    unreadable.add(number)
             after = files[-1][0]
             await trio.lowlevel.checkpoint()
+        return unreadable
 
     async def _mend(self, number: InodeNumber) -> bool:
         """Says whether all that has not come is missing there, too."""

@@ -69,14 +69,18 @@ class Uncovering:
         """Says whether it has any."""
         if not await self._next(realm.id, (InodeNumber(0), 0)):
             return False
+        awaited: set[InodeNumber] = set()  # a third region has their write, and its bricks may only be away
         with suppress(DwError):
             for way in list(self.ways().values()):
                 record = region_rows.find_region(self.metadata.state, way.region)
                 if record is not None and record.has_data and not (way.region == realm.former and way.progress.problem):
-                    await RegionMender(way).mend()
+                    unreadable = await RegionMender(way).mend()
+                    if way.region != realm.former:
+                        awaited |= unreadable
             place = (InodeNumber(0), 0)
             while moves := await self._next(realm.id, place):
-                await self._uncover(realm.id, moves)
+                if due := [one for one in moves if one.number not in awaited]:
+                    await self._uncover(realm.id, due)
                 place = moves[-1].number, moves[-1].offset + 1
         return True
 

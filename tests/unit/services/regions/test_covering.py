@@ -3,6 +3,7 @@
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -10,6 +11,7 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from dwd.model.errors import SegmentLost
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import GeoLevel, RealmMode, RegionStanding
 from dwd.model.segment import NOWHERE
@@ -318,3 +320,21 @@ async def test_they_stay_under_other_missing_ones(monkeypatch: pytest.MonkeyPatc
             regions.write(0, b"NEW")
             regions.ship_without_bytes()
         assert await regions.lose_the_home() == b"old bytes"
+
+
+async def test_a_third_region_that_cannot_read_it_now_is_waited_for(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    """Its bricks may be away. The older bytes would be shipped over the acknowledged ones that it has."""
+    async with _regions(witness=False, fails_over=False) as regions:
+        regions.write(0, b"NEW")
+        regions.ship_without_bytes()
+        ship(regions.home.site, regions.third.site)
+        regions.world.lost = {regions.home.site.region}
+        await regions.heir.take_over()
+        sync(regions.heir.site, regions.third.site)
+        with monkeypatch.context() as away:
+            away.setattr(regions.third.segments, "read", Mock(side_effect=SegmentLost("too few bricks")))
+            await regions.go_on(regions.heir, regions.third)
+        await regions.go_on(regions.heir, regions.third)
+        assert regions.heir.site.read(regions.file) == regions.third.site.read(regions.file) == b"NEW bytes"
