@@ -92,9 +92,11 @@ ALL: Final = (
         "return [list(convoy.under_way) for convoy in ready]",
         "return [[change] for convoy in ready for change in convoy.under_way]",
     ),
-    one(
-        "a return is given up while the daemon is away, and the fence stays", _FOUND, _LEASING,
-        "return isinstance(error, Unreachable)", "return False",
+    Mutation(
+        "a return is given up while the daemon is away, and the fence stays", _FOUND, (
+            Edit(_LEASING, "return isinstance(error, Unreachable)", "return False"),
+            Edit(_RECALLING, "sorted(table.recalled | table.revoked.keys())", "sorted(table.recalled)"),
+        ),
     ),
     one(
         "a rename to a free name overtakes the bytes", _WHOLE, _NAMESPACE,

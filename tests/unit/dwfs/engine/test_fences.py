@@ -85,3 +85,15 @@ async def test_a_recall_is_not_forgotten_for_a_grant_that_never_comes(
         await trio.sleep(2 * BUSY_S)
     assert isinstance(asked[0], TakeLease)
     assert ReturnLeases((_LOST,)) in asked
+
+
+async def test_a_return_is_not_given_up_while_the_daemon_is_away(world: World, autojump_clock: MockClock) -> None:
+    """Nobody may ask for it again."""
+    world.welcome(exclusive=False)
+    world.client.unreachable = Unreachable("it is away")
+    world.listener.pushed(LeasesRecalled((_LOST,)))
+    await trio.sleep(10)
+    owed = [world.coherence.leases.may_be_fenced]
+    world.client.unreachable = None
+    await trio.sleep(1)
+    assert [*owed, world.coherence.leases.may_be_fenced] == [True, False]
