@@ -157,7 +157,9 @@ class Way:
         """
         asked = missing.not_given(request.files, lacking)
         later, reply = await self.fetch(request.length, replace(request, files=asked, moment=missing.NOW))
-        came = missing.given(asked, reply.lacking or ())
+        if reply.lacking is None:  # it has sent zeros for what it lacks
+            raise Unreachable(f"another node of region {self.region} answers now, and is too old to say what it lacks")
+        came = missing.given(asked, reply.lacking)
         both = bytearray(payload)
         for _, length, at in (one for file in came for one in file.ranges):
             both[at : at + length] = later[at : at + length]
