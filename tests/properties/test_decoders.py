@@ -120,6 +120,6 @@ def test_no_decoder_is_missing() -> None:
     """What makes values of bytes is in the table, or here with the reason why not; and nothing is here for nothing."""
     covered = {name for decoder in DECODERS for name in decoder.covers}
     found = {name for package in ("dwd", "dwfs") for name in _readers(package)}
-    assert not found - covered - _ELSEWHERE.keys()
+    assert not (missing := found - covered - _ELSEWHERE.keys()), sorted(missing)
     assert not _ELSEWHERE.keys() - found
     assert not _ELSEWHERE.keys() & covered

@@ -195,7 +195,7 @@ class RealmSettings:
         value = state.find_xattr(realm.root, POLICY)
         said = _KEEP_BOTH if value is None else value
         if said in {_KEEP_BOTH, LAST_WRITE_WINS, MANUAL}:
-            return said.decode()
+            return shown_name(said)
         return f"keep-both, for `{shown_name(said[:_VALUE_BYTES_SHOWN])}` is no policy"
 
     async def rows(self) -> Iterator[RealmRow]:
