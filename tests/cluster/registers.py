@@ -72,7 +72,7 @@ class Registers:
             verdict = judge(operations)
             undecided += verdict is Verdict.UNDECIDED
             if verdict is Verdict.IMPOSSIBLE:
-                journal.violated(f"{name}: its {len(operations)} operations fit into no order")
+                journal.violated(f"{name}: its {len(operations)} operations fit into no order: {operations}")
         return undecided
 
 
