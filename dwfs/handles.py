@@ -14,7 +14,7 @@ import msgspec
 
 from dwd.model.ids import InodeNumber
 from dwfs.cache.inodes import Asked
-from dwfs.cache.kept_pages import KeptPages
+from dwfs.cache.kept_pages import KeptPages, RefusedPages
 from dwfs.cache.pages import DirectoryPage
 from dwfs.calls import Call
 from dwfs.slowness import Listing
@@ -71,6 +71,7 @@ class Handles:
         self._next = 1
         self._closed: tuple[int, int] = (0, 0)  # the last handle that was, and who had opened it
         self._kept = KeptPages()
+        self.refused = RefusedPages()
         self._files: dict[int, FileHandle] = {}
         self._directories: dict[int, DirectoryHandle] = {}
         self._open: dict[InodeNumber, _OpenFile] = {}
@@ -158,6 +159,7 @@ class Handles:
 
     def failed(self, number: InodeNumber, errno: int) -> bool:
         """Bytes of a file could not be stored; False when nobody has it open who could hear of it now."""
+        self.refused.add(number)
         self.torn[number] = errno
         if len(self.torn) > _UNTOLD_MAX:
             del self.torn[next(iter(self.torn))]

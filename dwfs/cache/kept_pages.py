@@ -28,3 +28,23 @@ class KeptPages:
         is_known = number in self._opened
         self._opened.add(number)
         return is_known
+
+
+class RefusedPages:
+    """Files to which bytes were written that could not be stored: the kernel has those in its pages all the same."""
+
+    def __init__(self) -> None:
+        self._files: dict[InodeNumber, None] = {}
+
+    def add(self, number: InodeNumber) -> None:
+        """Of too many the oldest is forgotten."""
+        self._files[number] = None
+        if len(self._files) > FILES_MAX:
+            del self._files[next(iter(self._files))]
+
+    def take(self, number: InodeNumber) -> bool:
+        """A file is opened; whether its pages have to go."""
+        is_refused = number in self._files
+        if is_refused:
+            del self._files[number]
+        return is_refused

@@ -99,6 +99,8 @@ class Files:
         fh = self._handles.open_file(number, flags, durable=self._options.sync, opener=opener, spell=spell)
         if not spell:
             self._handles.file(fh).keeps_pages = self._coherence.leases.open(number)
+        if self._handles.refused.take(number):
+            self._handles.file(fh).keeps_pages = False
         return fh
 
     def keeps_cache(self, fh: int) -> bool:
