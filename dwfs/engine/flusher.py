@@ -349,12 +349,20 @@ class Flusher:
 
     def _stored(self, flight: Flight, stored: Stored, asked: Asked) -> None:
         self.available = stored.available
+        if len(stored.inodes) < len(flight.cargo):
+            self._tell_vanished(flight, {inode.number for inode in stored.inodes})
         self.following.update(flight, stored.inodes)
         self._inodes.learn_changed(stored.inodes, asked)
         self.following.remember(flight, stored.inodes)
         if any(cargo.file.lease and self._inodes.cache.get(cargo.file.number) is None for cargo in flight.cargo):
             self._inodes.forgotten += 1  # a page of a directory that was asked for before lacks what was closed
         self._land(flight, stored.inodes)
+
+    def _tell_vanished(self, flight: Flight, found: set[InodeNumber]) -> None:
+        """The log drops bytes of a file that it lacks. That can be an open one: a new home may never have had it."""
+        for cargo in flight.cargo:
+            if len(cargo.ranges) and cargo.file.number not in found and self._handles.is_open(cargo.file.number):
+                self._handles.failed(cargo.file.number, errno.ESTALE)
 
     def _endurance(self, error: DwError) -> float:
         """For how long to try again: a daemon that has too much to do is like one that is away, and bricks come back.
