@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 
 import attrs
 import trio
@@ -96,7 +97,7 @@ class Abroad:
             known=self.news.who_calls,
             feed=self.feeding.feed,
             segment=self.feeding.segment,
-            files=self.feeding.files,
+            files=lambda region, request: self.feeding.files(request, partial(self.telling.laid, region)),
             begin_sync=self.telling.begin,
             answer_sync=self.telling.answer,
             acked=self.feeding.acked,
@@ -156,7 +157,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         news,
         replicating,
         Feeding(metadata, segments, reader, pacing.rate, lambda: consensus.applied),
-        Telling(consensus, open_snapshot),
+        Telling(consensus, open_snapshot, metadata),
         RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names, news.probes, target),
         realms,
         ChangesOfOthers(metadata, FileWriter(metadata, segments, space), sessions, levels, mounts.expect_others),

@@ -77,7 +77,7 @@ class RegionServices:
     known: Callable[[VolumeId], RegionId]  # whose volume that is; raises NotTrusted, NotAMember
     feed: Callable[[RegionId, AskFeed], Awaitable[Feed]]
     segment: Callable[[FetchSegment], Awaitable[tuple[SegmentBytes, Buffer]]]
-    files: Callable[[FetchFiles], Awaitable[tuple[SegmentBytes, Buffer]]]
+    files: Callable[[RegionId, FetchFiles], Awaitable[tuple[SegmentBytes, Buffer]]]
     begin_sync: Callable[[RegionId, BeginSync], Awaitable[SyncBegun]]
     answer_sync: Callable[[RegionId, AskSync], Awaitable[SyncAnswer]]
     acked: Callable[[RegionId, TellAcked], Awaitable[None]]
@@ -162,7 +162,7 @@ class RegionServing:
             case FetchSegment():
                 return await services.segment(request)
             case FetchFiles():
-                return await services.files(request)
+                return await services.files(self._region, request)
             case BeginSync():
                 return await services.begin_sync(self._region, request), b""
             case AskSync():

@@ -14,6 +14,7 @@ from dwd.model.inode import Inode
 from dwd.namespace import (
     attributes,
     authority,
+    awaited_segments,
     bricks,
     commands,
     epochs,
@@ -185,6 +186,8 @@ def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901
             return regions.limit_region(state, operation)
         case region_commands.Acked():
             return outbox.acked(state, operation)
+        case region_commands.AwaitSync():
+            return awaited_segments.await_sync(state, operation)
         case region_commands.Uncover():
             return uncovering.uncover(state, operation)
         case _:

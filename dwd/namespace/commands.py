@@ -19,18 +19,11 @@ from dwd.model.topology import Standing
 from dwd.namespace.lease_commands import OfLeases
 from dwd.namespace.records import ConversionState
 from dwd.namespace.region_commands import (
-    Acked,
+    AboutRegions,
     Confirm,
     Contest,
-    EnterRegions,
-    FoundRegions,
-    LimitRegion,
-    OfAgreement,
     PutRealm,
-    PutRegion,
     SettleConflict,
-    SpendToken,
-    Uncover,
 )
 from dwd.namespace.whiteouts import LeaveWhiteout
 
@@ -383,19 +376,7 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     contests: tuple[Contest, ...] = ()  # of `inodes`
 
 
-OfRegions: TypeAlias = (
-    FoundRegions
-    | EnterRegions
-    | PutRegion
-    | LimitRegion
-    | PutRealm
-    | Replicate
-    | Transfer
-    | Acked
-    | SpendToken
-    | Uncover
-    | OfAgreement
-)
+OfRegions: TypeAlias = Replicate | Transfer | AboutRegions
 Operation: TypeAlias = (
     MakeNode
     | Link

@@ -178,6 +178,11 @@ def region(number: RegionId) -> bytes:
     return _number(b"R", number)
 
 
+def sync(number: RegionId) -> bytes:
+    """Table y: when each region began its last whole sync of ours."""
+    return _number(b"y", number)
+
+
 def realm(number: RealmId) -> bytes:
     """Table H: realms."""
     return _number(b"H", number)

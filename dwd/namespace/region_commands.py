@@ -104,6 +104,12 @@ class Acked(msgspec.Struct, frozen=True, array_like=True, tag=37):
     index: LogIndex
 
 
+class AwaitSync(msgspec.Struct, frozen=True, array_like=True, tag=52):
+    """A region begins a whole sync of ours: segments that die from here on are kept until it says that it has that."""
+
+    region: RegionId
+
+
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=43):
     """This region goes on standing by another as the home of realms, each in an epoch: it helps nobody else for now.
 
@@ -166,4 +172,17 @@ class SpendToken(msgspec.Struct, frozen=True, array_like=True, tag=39):
 # No region decides these alone.
 OfAgreement: TypeAlias = (
     Promise | CastVote | EndVoting | GiveWay | Confirm | SettleChanges | MergeByName | SettleConflict
+)
+# All but those that bring another region's changes or rows.
+AboutRegions: TypeAlias = (
+    FoundRegions
+    | EnterRegions
+    | PutRegion
+    | LimitRegion
+    | PutRealm
+    | Acked
+    | AwaitSync
+    | SpendToken
+    | Uncover
+    | OfAgreement
 )

@@ -1,8 +1,8 @@
 """The side of a whole sync that has the realms: answers over one snapshot of its state, each of bounded size."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
@@ -10,6 +10,8 @@ from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId
 from dwd.model.segment import Extent
 from dwd.namespace import keys, merge_rows, merging, records, region_rows, taking_over
+from dwd.namespace.commands import FileData
+from dwd.namespace.queries import extents_within
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
@@ -21,6 +23,8 @@ _PIECE_ROWS: Final = 4096  # extents or names of one inode in one answer
 _ROW_BYTES: Final = 24
 _HASHES_END: Final = 1 << 55
 
+Laid: TypeAlias = Mapping[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]]  # by (file, offset, length)
+
 
 def begin(state: State) -> Begun:
     """What the other is told first."""
@@ -30,6 +34,17 @@ def begin(state: State) -> Begun:
 def answer(state: State, wanted: Wanted) -> Portion:
     """What changed since the other had it."""
     return _names(state, wanted) if wanted.names else _inodes(state, wanted)
+
+
+def laid(state: State, files: Iterable[FileData]) -> Laid:
+    """Where the bytes of these ranges lie; one of which some are missing here is left out."""
+    found: dict[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]] = {}
+    for file in files:
+        for offset, length, _ in file.ranges:
+            extents = list(extents_within(state, file.number, offset, offset + length))
+            if extents and not any(extent.missing for _, extent in extents):
+                found[file.number, offset, length] = extents
+    return found
 
 
 def _rows(state: State, place: Place, until: InodeNumber) -> Iterator[Inode]:

@@ -1,12 +1,14 @@
 """Bytes are missing in two regions, and their home is lost for good: real daemons."""
 
 import os
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
@@ -15,6 +17,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _PAGE: Final = 4 * KIB
 _MISSING: Final = "DWFS_BYTES_MISSING"
+_COLLECTED_S: Final = 3.0  # by then the shards of a dead segment are gone, unless they are kept
 
 
 def _write(path: Path, data: bytes, offset: int = 0) -> None:
@@ -71,3 +74,26 @@ def test_writes_are_forwarded_into_them_and_count(sites: Callable[[str], Site]) 
     _write(there / "file", os.urandom(MIB))
     wait_until_same(here, there)
     wait_until(lambda: all(_MISSING not in one.health_codes() for one in (heir, third)), "nothing is missing")
+
+
+def test_a_whole_sync_has_the_bytes_of_files_that_change_meanwhile(sites: Callable[[str], Site]) -> None:
+    """So a region that takes over right behind it can read all. More segments than are fetched at once."""
+    home, heir = sites("home"), sites("heir")
+    here = home.mount()
+    contents = {f"{name:02}": os.urandom(SEGMENT_BYTES_MAX) for name in range(11)}
+    for name, content in contents.items():
+        _write(here / name, content)
+    home.wire.rate = MIB
+    heir.enter(home)
+    wait_until(lambda: home.wire.bytes > 256 * KIB, "the first bytes cross", 30)
+    _write(here / "slow", os.urandom(SEGMENT_BYTES_MAX))  # what follows the sync waits for this
+    (here / "09").unlink()
+    _write(here / "10", os.urandom(SEGMENT_BYTES_MAX))
+    time.sleep(_COLLECTED_S)
+    home.wire.rate = 4 * SEGMENT_BYTES_MAX
+    wait_until(lambda: home.wire.bytes > 10.5 * SEGMENT_BYTES_MAX, "most has crossed", 60)
+    home.wire.rate = SEGMENT_BYTES_MAX // 2
+    wait_until(lambda: "all of region 1 is here" in heir.log, "the sync has ended", 60)
+    home.kill()
+    heir.ask("region promote")
+    assert {one.name: one.read_bytes() for one in heir.mount().iterdir() if one.name != "slow"} == contents

@@ -8,7 +8,7 @@ ahead, so that the link does not rest (ADR 28). Neither where the rate is limite
 """
 
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -32,7 +32,7 @@ from dwd.model.errors import (
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import GeoLevel, RegionId
-from dwd.model.segment import Segment
+from dwd.model.segment import Extent, Segment
 from dwd.model.topology import Standing
 from dwd.model.units import MIB
 from dwd.namespace import merging, missing, outbox, passing, region_rows, witnessing
@@ -46,6 +46,7 @@ from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Acked, GiveWay
 from dwd.namespace.sessions import WITH_LEASES, all_nodes_are
 from dwd.namespace.state import State
+from dwd.namespace.sync_sending import Laid
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments
@@ -282,7 +283,7 @@ class Feeding:
         _log.warning("the segment of command %d is gone, and a region gets what is left of it in files", request.index)
         length = 0 if operation.segment is None else operation.segment.length
         return await self._of_files(
-            FetchFiles(operation.files, length, moment=request.index if request.exact else None)
+            FetchFiles(operation.files, length, moment=request.index if request.exact else None), {}
         )
 
     async def _bytes(self, operation: StoreData) -> Buffer | None:
@@ -305,20 +306,27 @@ class Feeding:
         away = (self._metadata.state.find_brick(one) for one in dead.bricks if one not in self._segments.bricks)
         return any(one is not None and one.standing is not Standing.REMOVED for one in away)
 
-    async def files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
-        """Ranges of files as they were at a moment. Raises BadRequest, SegmentLost, Unreachable."""
-        ends = [at + count for file in request.files for _, count, at in file.ranges if min(at, count) >= 0]
-        if not 0 <= max(ends, default=0) <= request.length <= SEGMENT_BYTES_MAX:
+    async def files(
+        self, request: FetchFiles, in_snapshot: Callable[[FetchFiles], Awaitable[Laid]] | None = None
+    ) -> tuple[SegmentBytes, Buffer]:
+        """Ranges of files as they were at a moment. Raises BadRequest, SegmentLost, Unreachable.
+
+        `in_snapshot`: where they lay then, as far as that is known; it holds whatever has become of their files.
+        """
+        places = [(at, count) for file in request.files for _, count, at in file.ranges if min(at, count) >= 0]
+        needed = max(max(map(sum, places), default=0), sum(count for _, count in places))
+        if not needed <= request.length <= SEGMENT_BYTES_MAX:
             raise BadRequest(f"{request.length} bytes do not hold what is asked for")
         await self._metadata.refresh()  # the sync may have begun at another node, which was further
-        return await self._of_files(request)
+        return await self._of_files(request, {} if in_snapshot is None else await in_snapshot(request))
 
-    async def _of_files(self, request: FetchFiles) -> tuple[SegmentBytes, Buffer]:
+    async def _of_files(self, request: FetchFiles, laid: Laid) -> tuple[SegmentBytes, Buffer]:
         """An older region names no moment, and takes nothing for lacking: it gets what stands there now, or zeros."""
         image, given, lost = bytearray(request.length), [], []
         for file in request.files:
             for offset, count, at in file.ranges:
-                for start, found in await self._read(file.number, (offset, count), request):
+                pieces = await self._read_extents(laid.get((file.number, offset, count), ()))
+                for start, found in pieces or await self._read(file.number, (offset, count), request):
                     image[at + start - offset : at + start - offset + len(found)] = found
                     given.append((at + start - offset, len(found)))
                 gone = missing.missing_within(self._metadata.state, file.number, (offset, count))
@@ -326,6 +334,23 @@ class Feeding:
         lacking = None if request.moment is None else missing.rest(given, request.length)
         is_lost = bool(lost) and not missing.rest(given + lost, request.length)
         return SegmentBytes(xxhash.xxh3_64_intdigest(image), lacking, is_lost), image
+
+    async def _read_extents(self, extents: Iterable[tuple[int, Extent]]) -> list[tuple[int, Buffer]]:
+        """With their offsets; none, if a segment of them could not be kept."""
+        state = self._metadata.state
+        found: list[tuple[int, Buffer]] = []
+        for offset, extent in extents:
+            if extent.inline:
+                found.append((offset, extent.data))
+                continue
+            segment = state.find_segment(extent.segment) or find_dead(state, extent.segment)
+            if segment is None:
+                return []
+            try:
+                found.append((offset, await self._segments.read(segment, extent.at, extent.length)))
+            except SegmentLost:
+                return []
+        return found
 
     async def _read(self, number: InodeNumber, span: missing.Span, request: FetchFiles) -> list[tuple[int, Buffer]]:
         """What can be given of a range, with its offsets. A file may change while it is read: so it is asked twice."""

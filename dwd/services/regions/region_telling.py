@@ -2,11 +2,12 @@
 
 Rules: a question may be asked again, and has the same answer. A sync that nobody asks for any more is given up, for it
 keeps the state store's log from being cut; whoever comes back begins another, which tells only what it has not got.
+The bytes of a sync are those of its snapshot, too: the log says that it begins, so that whoever leads keeps them.
 """
 
 import secrets
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import Final, TypeVar
 
 import attrs
@@ -15,12 +16,24 @@ import trio
 from dwd.model.errors import NothingToDo
 from dwd.model.region import RegionId
 from dwd.namespace import comparing, merkle
+from dwd.namespace.region_commands import AwaitSync
+from dwd.namespace.sessions import WITH_AWAITED_SYNCS, all_nodes_are
 from dwd.namespace.state import State
 from dwd.namespace.store import Store
-from dwd.namespace.sync_sending import answer, begin
+from dwd.namespace.sync_sending import Laid, answer, begin, laid
 from dwd.services.consensus.consensus import Consensus
+from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Beat, in_thread
-from dwd.wire.region_messages import AskBranches, AskSync, BeginSync, Branches, ComparingBegun, SyncAnswer, SyncBegun
+from dwd.wire.region_messages import (
+    AskBranches,
+    AskSync,
+    BeginSync,
+    Branches,
+    ComparingBegun,
+    FetchFiles,
+    SyncAnswer,
+    SyncBegun,
+)
 
 _T = TypeVar("_T")
 _IDLE_S: Final = 120.0
@@ -42,13 +55,18 @@ class _Sync:
 class Telling:
     """On every node."""
 
-    def __init__(self, consensus: Consensus, open_snapshot: Callable[[], AbstractContextManager[Store]]) -> None:
+    def __init__(
+        self, consensus: Consensus, open_snapshot: Callable[[], AbstractContextManager[Store]], metadata: Metadata
+    ) -> None:
         self._consensus = consensus
+        self._metadata = metadata
         self._open_snapshot = open_snapshot
         self._syncs: dict[RegionId, _Sync] = {}
 
     async def begin(self, region: RegionId, _: BeginSync) -> SyncBegun:
         """Begin one, in the place of any other of that region. Raises Unreachable: what is new is not known here."""
+        if all_nodes_are(self._metadata.state, WITH_AWAITED_SYNCS):
+            await self._metadata.perform(AwaitSync(region))
         sync = await self._open(region)
         return SyncBegun(sync.id, begin(sync.state))
 
@@ -76,6 +94,15 @@ class Telling:
         """What changed since that region had it. Raises NothingToDo: there is no such sync (any more)."""
         return SyncAnswer(await self._ask(region, request.sync, lambda sync, _: answer(sync.state, request.wanted)))
 
+    async def laid(self, region: RegionId, request: FetchFiles) -> Laid:
+        """Where those bytes were, if they are asked for as of the snapshot that is open for that region."""
+        sync = self._syncs.get(region)
+        if sync is None or request.origin is not None or request.moment != sync.state.volume.changed:
+            return {}
+        with suppress(NothingToDo):
+            return await self._ask(region, sync.id, lambda sync, _: laid(sync.state, request.files))
+        return {}
+
     async def branches(self, region: RegionId, request: AskBranches) -> Branches:
         """Of our tree; a question for none ends the comparison. Raises NothingToDo likewise; BadRequest."""
 
@@ -100,6 +127,8 @@ class Telling:
             raise NothingToDo(_GIVEN_UP)
         sync = self._syncs[region]
         async with sync.lock:
+            if sync.is_over:
+                raise NothingToDo(_GIVEN_UP)
             found = await in_thread(lambda beat: question(sync, beat))
             sync.asked = trio.current_time()
             return found

@@ -21,6 +21,7 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.region_commands import (
     Acked,
+    AwaitSync,
     Ballot,
     CastVote,
     Confirm,
@@ -64,6 +65,7 @@ def region_operations(volume: Volume, draw: random.Random) -> list[Operation]:
         Confirm(),
         SettleChanges(),
         MergeByName(),
+        AwaitSync(region),
         Uncover(RealmId(0), volume.state.index, volume.segment(b"x"), (Placed(number, 0, 1, 0),)),
         SettleConflict(number),
         SpendToken(draw.choice([b"1", b"2", b"3"]) * 32, draw.choice([b"a", b"b"])),

@@ -15,6 +15,7 @@ from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionId, RegionStand
 from dwd.model.segment import Extent, Placed, Segment
 from dwd.model.topology import Standing
 from dwd.namespace import records
+from dwd.namespace.awaited_segments import SYNC, SyncRecord
 from dwd.namespace.commands import (
     AdvanceRotation,
     BeginRotation,
@@ -84,6 +85,7 @@ from dwd.namespace.records import (
 )
 from dwd.namespace.region_commands import (
     Acked,
+    AwaitSync,
     Ballot,
     CastVote,
     Confirm,
@@ -208,6 +210,7 @@ OPERATIONS: list[Operation] = [
     SettleChanges(),
     MergeByName(),
     Uncover(RealmId(17), LogIndex(8), SEGMENT, (Placed(FILE, 4096, 200, 100),)),
+    AwaitSync(RegionId(2)),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
@@ -320,6 +323,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     ),  # type: ignore[dict-item]
     "w": (WitnessedRecord(LogIndex(9), SHIPPED), WITNESSED),  # type: ignore[dict-item]
     "F": (OutboxRecord(LogIndex(9), 5, RealmId(17), Unlink(PARENT, b"a"), SHIPPED.seen, (FILE,)), OUTBOX),  # type: ignore[dict-item]
+    "y": (SyncRecord(LogIndex(9)), SYNC),  # type: ignore[dict-item]
 }
 RECORDS |= EXAMPLES
 
@@ -337,7 +341,7 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden = pinned("commands_v1.16.txt")
+    golden = pinned("commands_v1.17.txt")
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:
@@ -357,7 +361,7 @@ def test_outcomes_have_not_changed() -> None:
 
 def test_records_have_not_changed() -> None:
     """Every value of every table can be read for ever."""
-    golden = pinned("records_v1.10.txt")
+    golden = pinned("records_v1.11.txt")
     assert golden.keys() == RECORDS.keys()
     for name, (record, layout) in RECORDS.items():
         assert layout.encode(record) == golden[name]

@@ -58,3 +58,5 @@ def test_what_differs_from_before() -> None:
     assert differing("commands_v1.14.txt", "commands_v1.15.txt") == {"Replicate"}
     assert differing("commands_v1.15.txt", "commands_v1.16.txt") == {"Uncover", "Replicate"}
     assert differing("records_v1.9.txt", "records_v1.10.txt") == {"w", "F"}
+    assert differing("commands_v1.16.txt", "commands_v1.17.txt") == {"AwaitSync"}
+    assert differing("records_v1.10.txt", "records_v1.11.txt") == {"y"}

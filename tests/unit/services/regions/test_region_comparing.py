@@ -82,7 +82,9 @@ class _Pair:
     telling: Telling = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.telling = Telling(*self._parts(self.home))
+        self.telling = Telling(
+            *self._parts(self.home), cast("Metadata", SimpleNamespace(state=self.home, perform=_nothing))
+        )
 
     def _parts(self, state: State) -> tuple["Consensus", Callable[[], nullcontext[Store]]]:
         consensus = SimpleNamespace(flush=_nothing, reads=SimpleNamespace(barrier=_nothing))

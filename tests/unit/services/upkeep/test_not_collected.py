@@ -14,9 +14,10 @@ from dwd.model.errors import SegmentLost
 from dwd.model.ids import ROOT, BrickId, InodeNumber, SegmentId
 from dwd.model.topology import Standing
 from dwd.namespace.awaited_segments import AwaitedSegments, find_dead
-from dwd.namespace.commands import FileData, Reap, Unlink
+from dwd.namespace.commands import FileData, ForgetSegments, Reap, Unlink
 from dwd.namespace.converting import plan_upgrade
-from dwd.namespace.region_commands import Acked, FoundRegions
+from dwd.namespace.region_commands import Acked, AwaitSync, FoundRegions
+from dwd.namespace.sync_sending import laid
 from dwd.ports import DurableStore
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.reading import FileReader
@@ -90,6 +91,32 @@ async def test_a_region_gets_the_bytes_of_a_file_that_was_removed_since(tmp_path
     assert {segment for _, segment, _ in plant.files()} == {unshipped.id}
     assert (await feeding.segment(asked))[1] == plant.model[new]
     plant.do(Acked(TWO, asked.index))
+    assert await plant.garbage.collect() == 0
+    assert not plant.files()
+
+
+@pytest.mark.parametrize("is_room_short", [False, True])
+async def test_a_whole_sync_gets_the_bytes_of_its_snapshot(tmp_path: Path, *, is_room_short: bool) -> None:
+    """They are kept until its region says that it has that moment. If they had to go, it is told so."""
+    plant, feeding = _with_a_region(tmp_path)
+    before, number = plant.make(b"before"), plant.make(b"file")
+    await plant.write(before)
+    named = await plant.write(number)
+    plant.do(Acked(TWO, plant.state.index))
+    _remove(plant, b"before", before)
+    plant.do(AwaitSync(TWO))
+    asked = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH, moment=plant.state.index)
+    in_snapshot = AsyncMock(return_value=laid(plant.state, asked.files))
+    _remove(plant, b"file", number)
+    assert await plant.garbage.collect() == 1
+    assert {segment for _, segment, _ in plant.files()} == {named.id}
+    if is_room_short:
+        plant.do(ForgetSegments((named.id,)))
+        assert (await feeding.files(asked, in_snapshot))[0].lacking == ((0, LENGTH),)
+        return
+    reply, payload = await feeding.files(asked, in_snapshot)
+    assert (reply.lacking, payload) == ((), plant.model[number])
+    plant.do(Acked(TWO, asked.moment or plant.state.index))
     assert await plant.garbage.collect() == 0
     assert not plant.files()
 
