@@ -359,10 +359,13 @@ class Flusher:
         self._land(flight, stored.inodes)
 
     def _tell_vanished(self, flight: Flight, found: set[InodeNumber]) -> None:
-        """The log drops bytes of a file that it lacks. That can be an open one: a new home may never have had it."""
-        for cargo in flight.cargo:
-            if len(cargo.ranges) and cargo.file.number not in found and self._handles.is_open(cargo.file.number):
-                self._handles.failed(cargo.file.number, errno.ESTALE)
+        """The log drops bytes of a file that it lacks. That can be an open one: a new home may never have had it.
+
+        If its making was declined, that is the cause to tell.
+        """
+        for number in (cargo.file.number for cargo in flight.cargo if len(cargo.ranges)):
+            if number not in found and self._handles.is_open(number):
+                self._handles.failed(number, self._handles.torn.get(number, errno.ESTALE))
 
     def _endurance(self, error: DwError) -> float:
         """For how long to try again: a daemon that has too much to do is like one that is away, and bricks come back.

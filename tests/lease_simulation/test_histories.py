@@ -19,6 +19,7 @@ _FOUND = {
     12104: "the answer to a store brought back the link of a file that was removed meanwhile",
     201070: "bytes whose answer was late were read over those that another mount wrote behind the fence",
     202917: "a file whose removal was fenced came back without its bytes, and nobody was told",
+    450708: "the bytes of a file whose making was fenced told of it as ESTALE, in the place of that loss",
 }
 _WANTED = {
     *("read leases", "write leases", "answers from cache", "changes foreseen", "closes held back", "fsyncs"),
