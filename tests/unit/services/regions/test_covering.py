@@ -3,7 +3,7 @@
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -11,8 +11,8 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.model.errors import SegmentLost
-from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.errors import SegmentLost, Unreachable
+from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.region import GeoLevel, RealmMode, RegionStanding
 from dwd.model.segment import NOWHERE
 from dwd.namespace import covering, keys, missing
@@ -20,7 +20,7 @@ from dwd.namespace.commands import FileData, ForgetSegments, Reap, Replicate, Se
 from dwd.namespace.passing import passed
 from dwd.namespace.realms import shown
 from dwd.services.regions import region_uncovering
-from dwd.wire.region_messages import AskFeed
+from dwd.wire.region_messages import AskFeed, FetchFiles, SegmentBytes
 from tests.unit.namespace.sites import Site, cursor, enter, found, parcel, ship, sync
 from tests.unit.namespace.volume import STEP_NS
 from tests.unit.services.regions.region_world import Region, World, pulling, running
@@ -134,6 +134,18 @@ async def test_what_counted_by_the_witness_alone(autojump_clock: MockClock) -> N
         await _pair(regions).sync_while(change)
         assert await _pair(regions).seen() == b"?????ytes"
         assert await regions.lose_the_home() == b"SnewLytes"
+
+
+async def test_later_bytes_are_not_taken_from_an_older_node(autojump_clock: MockClock) -> None:
+    """One that answers the second question in the first one's place sends zeros for what it lacks."""
+    async with _regions() as regions:
+        asked = FetchFiles((FileData(regions.file, ((0, 4, 0),)),), 4, moment=LogIndex(1))
+        answers = [(SegmentBytes(0, lacking), bytes(4)) for lacking in (((0, 4),), None)]
+        way = attrs.evolve(
+            regions.heir.way(regions.home.site.region), calls=AsyncMock(ask=AsyncMock(side_effect=answers))
+        )
+        with pytest.raises(Unreachable, match="too old to say what it lacks"):
+            await way.store(4, None, asked)
 
 
 async def test_during_a_whole_sync(autojump_clock: MockClock) -> None:
