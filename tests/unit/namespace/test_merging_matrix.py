@@ -14,24 +14,33 @@ from dwd.namespace.commands import (
     MakeNode,
     Operation,
     RemoveDirectory,
+    RemoveXattr,
     Rename,
     SetAttributes,
     SetXattr,
     Unlink,
 )
 from dwd.namespace.queries import lookup
-from tests.unit.namespace.merging_sites import DIRECTORY, FILE, NAMES, Site, exchange, make, sites, write
+from dwd.namespace.region_commands import SettleConflict
+from dwd.namespace.shipping import CHANGES
+from tests.unit.namespace.merging_sites import DIRECTORY, FILE, LINK, NAMES, Site, exchange, make, sites, write
 
 TABLE: Final = Path(__file__).parents[2] / "golden/merging_matrix_v1.txt"
 NOON: Final = 1_797_606_240 * 1_000_000_000  # 2026-12-18 15.04
 
+_AT_FIRST: Final = b"at first"  # the attribute of /full/old
+
 Act: TypeAlias = Callable[[Site], Operation]
 
 
-def _number(site: Site, name: bytes) -> InodeNumber:
-    found = lookup(site.state, ROOT, name)
+def _number(site: Site, name: bytes, parent: InodeNumber = ROOT) -> InodeNumber:
+    found = lookup(site.state, parent, name)
     assert found is not None
     return found.number
+
+
+def _old(site: Site) -> InodeNumber:
+    return _number(site, b"old", _number(site, b"full"))
 
 
 ACTS: Final[dict[str, Act]] = {
@@ -52,6 +61,11 @@ ACTS: Final[dict[str, Act]] = {
     "make file in empty": lambda s: MakeNode(_number(s, b"empty"), b"in", s.next_number(), FILE, 0, 0),
     "move empty into full": lambda s: Rename(ROOT, b"empty", _number(s, b"full"), b"empty"),
     "move full into empty": lambda s: Rename(ROOT, b"full", _number(s, b"empty"), b"full"),
+    "make symbolic link new": lambda s: MakeNode(ROOT, b"new", s.next_number(), LINK, 0, 0, 0, b"to-%d" % s.number),
+    "set times of file": lambda s: SetAttributes(_number(s, b"file"), mtime=NOON - s.number),
+    "set attribute of old": lambda s: SetXattr(_old(s), b"user.a", NAMES[s.number].encode()),
+    "remove attribute of old": lambda s: RemoveXattr(_old(s), b"user.a"),
+    "remove old": lambda s: Unlink(_number(s, b"full"), b"old"),
 }
 
 
@@ -62,7 +76,7 @@ def begun() -> list[Site]:
     for name in (b"file", b"other"):
         first.do(write(make(first, name, NOON), 0, name), NOON)
     full = make(first, b"full", NOON, DIRECTORY)
-    make(first, b"old", NOON, parent=full)
+    first.do(SetXattr(make(first, b"old", NOON, parent=full), b"user.a", _AT_FIRST), NOON)
     make(first, b"empty", NOON, DIRECTORY)
     exchange(both, NOON)
     return both
@@ -82,7 +96,9 @@ def shown(site: Site) -> str:
         more = [f"{links} links"] if links > 1 else []
         more += [f"{mode & 0o777:o}"] if mode & 0o777 != 0o644 else []
         more += [f"uid {uid}"] if uid not in {0, 1000} else []
-        more += [f"{name.decode()}={value.decode()}" for name, value in xattrs.items()]
+        more += [f"time of {NAMES[NOON - about[6]]}"] if NOON - about[6] in NAMES else []
+        more += [f"{name.decode()}={value.decode()}" for name, value in xattrs.items() if value != _AT_FIRST]
+        more += ["no attribute"] if path.endswith(b"/old") and not xattrs else []
         parts.append(f"{path.decode()}={content.decode()}" + (f" [{', '.join(more)}]" if more else ""))
     return "  ".join(parts)
 
@@ -97,6 +113,12 @@ def outcome(first: Act, second: Act) -> str:
     for site in (eu, us):
         site.check()
     return shown(eu)
+
+
+def test_every_command_of_users_is_among_them() -> None:
+    """One that is added needs its row and column. A conflict can be settled only behind such a pair."""
+    site = begun()[0]
+    assert {type(act(site)) for act in ACTS.values()} == CHANGES - {SettleConflict}
 
 
 def test_every_change_against_every_other() -> None:
