@@ -142,7 +142,7 @@ class History:
         for site in others:
             assert site.tree() == first.tree(), f"region {site.number} shows another tree"
             assert self._conflicts(site) == self._conflicts(first), f"region {site.number} shows other conflicts"
-            assert _digests(site) == _digests(first), f"region {site.number} has another digest"
+            assert digests(site) == digests(first), f"region {site.number} has another digest"
         assert merge_rows.lost_updates(first.state) == 0
         for site in self.sites:
             site.check()
@@ -175,7 +175,7 @@ class RoughHistory(History):
             at = self.choose(3)
             sync(self.sites[at], self.sites[at - 1 - self.choose(2)], self.now)
         elif kind == 2 and self.sites[-1].number == 3:
-            self._expel()
+            self.expel()
         else:
             super().step()
 
@@ -192,7 +192,7 @@ class RoughHistory(History):
                 if site.is_torn(other):
                     sync(site, other, self.now)
 
-    def _expel(self) -> None:
+    def expel(self) -> None:
         """As `dwd region remove` allows it: all of it has crossed. It joins again while nobody writes."""
         self._set_clocks()
         quieten(self.sites, self.now)
@@ -234,7 +234,8 @@ def _tokens(site: Site) -> set[bytes]:
     return {raw[at : at + TOKEN] for raw in contents for at in range(0, len(raw), TOKEN)} - {bytes(TOKEN)}
 
 
-def _digests(site: Site) -> list[tuple[InodeNumber, bytes]]:
+def digests(site: Site) -> list[tuple[InodeNumber, bytes]]:
+    """The leaves of its Merkle tree."""
     inodes = merkle.named(site.state, comparing.realms_of(site.state, FOUNDER), keys.table(b"I"), lambda _: None)
     return [(inode.number, merkle.leaf(site.state, inode).digest) for inode in inodes]
 
