@@ -121,7 +121,7 @@ def _has_of(site: Site, origin: Site) -> LogIndex:
 
 def test_regions_converge() -> None:
     """In any order of the rules."""
-    run_state_machine_as_test(Regions, settings=_SETTINGS)  # type: ignore[no-untyped-call]
+    run_state_machine_as_test(Regions, settings=_SETTINGS)
 
 
 def test_it_finds_changes_that_are_applied_as_they_come(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,4 +130,4 @@ def test_it_finds_changes_that_are_applied_as_they_come(monkeypatch: pytest.Monk
     monkeypatch.setattr(RoughHistory, "finish", lambda _: None)
     once = settings(_SETTINGS, max_examples=200, phases=[Phase.generate], report_multiple_bugs=False)
     with pytest.raises(AssertionError, match="differ"):
-        run_state_machine_as_test(Regions, settings=once)  # type: ignore[no-untyped-call]
+        run_state_machine_as_test(Regions, settings=once)
