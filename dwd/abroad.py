@@ -28,6 +28,7 @@ from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.recent_reads import RecentReads
 from dwd.services.regions.region_comparing import Comparing
+from dwd.services.regions.region_descending import Descending
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_forwarding import ChangesOfOthers, Forwarding
 from dwd.services.regions.region_lag import RegionLag
@@ -110,7 +111,7 @@ class Abroad:
             vote=self.fail_over.vote,
             digests=self.comparing.digests,
             begin_comparing=self.telling.begin_comparing,
-            branches=self.telling.branches,
+            subtrees=self.telling.subtrees,
             leaves=self.comparing.leaves,
             confirm=self.strong.confirm,
         )
@@ -140,7 +141,8 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     reader = FileReader(metadata.state, segments)
     strays = StrayKeeping(snapshots, SalvagingReader(metadata.state, segments), metadata.state, kept)
     pacing = Pacing(metadata.state, SystemClock())
-    replicating = Replicating(metadata, segments, space, peering.regions, strays.keep, pacing.rate, target.seconds)
+    syncing = strays.keep, Descending(snapshots, strays.keep_differing).differing
+    replicating = Replicating(metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds)
     realms = RealmSettings(regions, peering.regions)
     levels = Levels(metadata.state, BootClock(), target)
     mounts.is_lag_bounded = target.is_bound

@@ -20,18 +20,17 @@ from dwd.wire.peer_messages import PeerDone, PeerReply, encode_peer
 from dwd.wire.region_messages import (
     PACKED_AT_ONCE_BYTES,
     PACKED_SINCE,
-    AskBranches,
     AskDigests,
     AskFeed,
     AskLeaves,
     AskRegions,
     AskSessions,
+    AskSubtrees,
     AskSync,
     AskVote,
     AskWord,
     BeginComparing,
     BeginSync,
-    Branches,
     ChangedThere,
     ChangeThere,
     CloseRealm,
@@ -50,6 +49,7 @@ from dwd.wire.region_messages import (
     SegmentBytes,
     SessionsThere,
     StoreThere,
+    Subtrees,
     SyncAnswer,
     SyncBegun,
     TellAcked,
@@ -90,7 +90,7 @@ class RegionServices:
     vote: Callable[[RegionId, AskVote], Awaitable[Vote]]
     digests: Callable[[RegionId, AskDigests], Awaitable[RealmDigests]]
     begin_comparing: Callable[[RegionId], Awaitable[ComparingBegun]]
-    branches: Callable[[RegionId, AskBranches], Awaitable[Branches]]
+    subtrees: Callable[[RegionId, AskSubtrees], Awaitable[Subtrees]]
     leaves: Callable[[AskLeaves], Awaitable[Leaves]]
     confirm: Callable[[RegionId, ConfirmRead], Awaitable[ReadConfirmed]]
     hold: Hold
@@ -124,7 +124,8 @@ class RegionServing:
         try:
             request = await self._decode(body)
             check_region_request(request)
-            asked = request.rate if isinstance(request, AskFeed | FetchSegment | FetchFiles | AskSync) else 0
+            if isinstance(request, AskFeed | FetchSegment | FetchFiles | AskSync | AskSubtrees):
+                asked = request.rate
             self._services.known(self._volume)  # it may have been paused since it was let in
             reply, payload = await self._perform(request)
         except DwError as failure:
@@ -188,8 +189,8 @@ class RegionServing:
                 return await services.digests(self._region, request), b""
             case BeginComparing():
                 return await services.begin_comparing(self._region), b""
-            case AskBranches():
-                return await services.branches(self._region, request), b""
+            case AskSubtrees():
+                return await services.subtrees(self._region, request), b""
             case AskLeaves():
                 return await services.leaves(request), b""
             case ConfirmRead():

@@ -1,7 +1,7 @@
 """A Merkle tree over ranges of inode numbers, and the descent by which two regions find the inodes that differ.
 
 Rules: a leaf is one inode with all that users see of it, but for the bytes of a file: of those it has where they are.
-A branch has sixteen children, and the digest of theirs. The tree is not stored: it is made of the rows, for it is to
+A subtree has sixteen children, and the digest of theirs. The tree is not stored: it is made of the rows, for it is to
 find what the bookkeeping has missed. What a digest is made of is a format (VERSION).
 """
 
@@ -26,13 +26,13 @@ SPANS_MAX: Final = 256  # of one question; refuse
 FOUND_MAX: Final = 16384  # inodes: a descent ends there, and the next one finds more
 NOTHING: Final = b""  # the digest of a span without inodes
 _HEIGHT_MAX: Final = 12  # covers all numbers of a region
-_KEPT_MAX: Final = 1024  # branches of each height; smaller ones are made of their rows again
+_KEPT_MAX: Final = 1024  # subtrees of each height; smaller ones are made of their rows again
 _DIGEST_BYTES: Final = 16
 _BEAT_EVERY: Final = 1024  # inodes
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 Span: TypeAlias = tuple[InodeNumber, int]  # FAN_OUT ** height numbers from this one on
-Branch: TypeAlias = tuple[bytes, ...]  # the digests of the children of a span
+Subtree: TypeAlias = tuple[bytes, ...]  # the digests of the children of a span
 Beat: TypeAlias = Callable[[int], None]
 
 
@@ -127,16 +127,16 @@ class Tree:
     def __init__(self, state: State, realms: Collection[RealmId]) -> None:
         self._state = state
         self._realms = frozenset(realms)
-        self._kept: dict[Span, Branch] = {}
+        self._kept: dict[Span, Subtree] = {}
         self._kept_from = max(FAN_OUT, state.volume.inodes // _KEPT_MAX) + 1  # inodes in a span
 
-    def branches(self, spans: Sequence[Span], beat: Beat) -> tuple[Branch, ...]:
+    def subtrees(self, spans: Sequence[Span], beat: Beat) -> tuple[Subtree, ...]:
         """One for each span. Raises BadRequest: they are too many, or one is no part of the tree."""
         if len(spans) > SPANS_MAX:
             raise BadRequest(f"{len(spans)} spans of inodes are asked for at once; {SPANS_MAX} may be")
         return tuple(self._kept.get(span) or self._read(span, beat) for span in spans)
 
-    def _read(self, span: Span, beat: Beat) -> Branch:
+    def _read(self, span: Span, beat: Beat) -> Subtree:
         first, height = span
         if not 0 < height <= _HEIGHT_MAX or (first - _first(first)) % _width(height):
             raise BadRequest(f"no span of height {height} begins at inode {first}")
@@ -144,16 +144,16 @@ class Tree:
         inodes = named(self._state, self._realms, bounds, beat)
         return self._grow(span, (leaf(self._state, inode) for inode in inodes))[0]
 
-    def _grow(self, span: Span, leaves: Iterator[Leaf]) -> tuple[Branch, int]:
-        """The branch of a span that has these leaves, and how many they are."""
+    def _grow(self, span: Span, leaves: Iterator[Leaf]) -> tuple[Subtree, int]:
+        """The subtree of a span that has these leaves, and how many they are."""
         (first, height), width = span, _width(span[1] - 1)
         digests, count = [NOTHING] * FAN_OUT, 0
         for place, some in groupby(leaves, lambda one: (one.number - first) // width):
             if height == 1:
                 digests[place], below = next(some).digest, 1
             else:
-                branch, below = self._grow(_child(span, place), some)
-                digests[place] = _hashed([branch])
+                subtree, below = self._grow(_child(span, place), some)
+                digests[place] = _hashed([subtree])
             count += below
         if count >= self._kept_from:
             self._kept[span] = tuple(digests)
@@ -176,14 +176,14 @@ class Descent:
 
     @property
     def question(self) -> tuple[Span, ...]:
-        """The spans whose branches are needed of both; none: it is over."""
+        """The spans whose subtrees are needed of both; none: it is over."""
         return () if self.is_cut else tuple(self._waiting[:SPANS_MAX])
 
-    def take(self, ours: Sequence[Branch], theirs: Sequence[Branch]) -> None:
+    def take(self, ours: Sequence[Subtree], theirs: Sequence[Subtree]) -> None:
         """The answers. Raises BadRequest: the other's are not to this question, or contradict its earlier ones."""
         asked = self.question
-        if len(theirs) != len(asked) or any(len(branch) != FAN_OUT for branch in theirs):
-            raise BadRequest(f"{len(theirs)} branches are no answer to a question for {len(asked)} of {FAN_OUT} each")
+        if len(theirs) != len(asked) or any(len(subtree) != FAN_OUT for subtree in theirs):
+            raise BadRequest(f"{len(theirs)} subtrees are no answer to a question for {len(asked)} of {FAN_OUT} each")
         below: list[Span] = []
         for span, here, there in zip(asked, ours, theirs, strict=True):
             if here == there and span not in self._tops:  # else a descent could go on for ever and find nothing

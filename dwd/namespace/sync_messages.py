@@ -2,6 +2,7 @@
 
 Rules: the side that sends answers every question of one sync from one snapshot. Every inode and extent carries the
 index of its last change, so it is exact which are as the other has them, and bytes that are the same are not sent.
+Which inodes there are at all is told of those only in which the Merkle trees differ, if the other has descended them.
 """
 
 from typing import TypeAlias
@@ -11,6 +12,7 @@ import msgspec
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import RealmId, RegionId, Seen
+from dwd.namespace.merkle import Leaf
 from dwd.namespace.region_commands import Contest, PutRealm
 
 Place: TypeAlias = tuple[InodeNumber, int]  # all before this inode, and of it what is before this hash or byte
@@ -22,6 +24,8 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
     upto: LogIndex  # what it has of our log
     realms: tuple[PutRealm, ...]  # all that we know
     seen: Seen = ()  # what we have of other regions
+    tree: int = 0  # merkle.VERSION of its tree; 0: who tells it is older, and lists every inode whatever is wanted
+    lasts: tuple[InodeNumber, ...] = ()  # the highest inode of those that each region has made
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):
@@ -37,6 +41,8 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
     copied: LogIndex = LogIndex(0)  # these inodes are as of this index of our log: an earlier sync came so far
     doubtful: tuple[InodeNumber, ...] = ()  # these are not as we had them, or are not there
     again: tuple[InodeNumber, ...] = ()  # these are told though they have not changed; of their bytes only what has
+    differing: tuple[InodeNumber, ...] | None = None  # of these alone it is told that they are there; None: of all
+    suspects: tuple[InodeNumber, ...] = ()  # nothing is wanted but the leaves of those of them that have not changed
 
 
 class FileCopy(msgspec.Struct, frozen=True, array_like=True):
@@ -63,6 +69,7 @@ class Portion(msgspec.Struct, frozen=True, array_like=True):
     """What changed, up to the place where it goes on."""
 
     place: Place
-    present: tuple[InodeNumber, ...] = ()  # every inode that there is, changed or not
+    present: tuple[InodeNumber, ...] = ()  # every inode that there is and was asked for, changed or not
     files: tuple[FileCopy, ...] = ()
     listings: tuple[Listing, ...] = ()
+    unchanged: tuple[Leaf, ...] = ()  # of the suspects

@@ -3,9 +3,12 @@
 Rules: first inodes and their bytes, then names, then what is no more: so whatever has a name is there at any moment.
 Without I/O: whoever drives it does each step, and sends back what came of it. Once the first is logged, the realms say
 what is here and nowhere else (dwd.namespace.strays): that is copied aside before the next. Broken off, it is begun
-again, and what was copied is not sent anew. Indices say what is sent; and what a comparison has found to differ.
+again, and what was copied is not sent anew. A descent of the Merkle trees (dwd.namespace.sync_descending) says of
+which inodes it is asked whether they are there; without one all are listed. Whatever indices say has changed is sent,
+and what the descent or a comparison has found to differ in silence.
 """
 
+from bisect import bisect_left
 from collections.abc import Generator, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import chain, pairwise
@@ -67,31 +70,60 @@ class Doubts:
         return Doubts(self.rows - self.content, is_partial=self.is_partial)
 
 
+Footing: TypeAlias = tuple[LogIndex, frozenset[tuple[RealmId, InodeNumber, int, LogIndex | None]]]
+
+
+def footing(state: State, region: RegionId) -> Footing:
+    """Our cursor and that region's realms: while these stay as they are, only a whole sync of it changes their rows."""
+    record, realms = region_rows.find_region(state, region), region_rows.realms(state).values()
+    its = frozenset((one.id, one.root, one.epoch, one.stray) for one in realms if one.home == region)
+    return LogIndex(0) if record is None else record.applied, its
+
+
+@attrs.frozen
+class Differing:
+    """What a descent has come to: any other inode is here as it is there, or in neither, as far as leaves tell."""
+
+    numbers: frozenset[InodeNumber]
+    footing: Footing  # of our tree: on another it says nothing
+    doubts: Doubts = attrs.field(factory=Doubts)  # what differs in silence, and is to be mended
+
+
 Step: TypeAlias = (
     Wanted | Fetch | Merge | Transfer
 )  # the Portion of the first is sent back, the StoreData of the second
 Answer: TypeAlias = Portion | StoreData | None
 
 
+def opening(region: RegionId, begun: Begun) -> Transfer:
+    """The first command of a sync. It may be logged twice."""
+    return Transfer(region, begun.upto, realms=begun.realms, seen=begun.seen)
+
+
 def catch_up(
-    state: State, region: RegionId, begun: Begun, doubts: Doubts | None = None
+    state: State, region: RegionId, begun: Begun, doubts: Doubts | None = None, differing: Differing | None = None
 ) -> Generator[Step, Answer, None]:
     """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened."""
-    return _CatchUp(state, region, begun, doubts or Doubts()).steps()
+    return _CatchUp(state, region, begun, doubts or Doubts(), differing).steps()
 
 
 class _CatchUp:
-    def __init__(self, state: State, region: RegionId, begun: Begun, doubts: Doubts) -> None:
-        self._doubts = doubts
+    def __init__(
+        self, state: State, region: RegionId, begun: Begun, doubts: Doubts, differing: Differing | None
+    ) -> None:
+        found = Doubts() if differing is None else differing.doubts
+        self._doubts = Doubts(doubts.rows | found.rows, doubts.content | found.content, doubts.is_partial)
+        self._footing = None if differing is None or doubts.is_partial else differing.footing
+        self._differing = [] if differing is None else sorted(differing.numbers | doubts.rows)
+        self._opening = opening(region, begun)
         self._state = state
         self._region = region
         self._upto = begun.upto
         self._told = begun.realms
-        self._seen = begun.seen
         self._gone: list[InodeNumber] = []
 
     def steps(self) -> Generator[Step, Answer, None]:
-        yield Transfer(self._region, self._upto, realms=self._told, seen=self._seen)
+        yield self._opening
         if merging.has_merging(self._state) and self._region not in merging.copied_from(self._state):
             yield Merge(self._upto)
         place: Place = (ROOT, 0)
@@ -101,17 +133,17 @@ class _CatchUp:
         while place[0] < EVERY_INODE:
             place = yield from self._name_some(place)
         yield from self._remove()
-        yield Transfer(self._region, self._upto, EVERY_INODE, realms=self._told, seen=self._seen)
+        yield replace(self._opening, through=EVERY_INODE)
 
     # Inodes and bytes
 
     def _copy_some(self, place: Place) -> Generator[Step, Answer, Place]:
-        mine, until = self._own(place)
+        mine, until, differing = self._own(place)
         copied, limit = self._copied(place[0])
         until = min(until, limit)
         doubtful = () if copied else self._doubtful(mine, until, self._doubts.content)
         again = () if copied else self._doubts.rows_among(mine)
-        wanted = replace(self._wanted(place, until, copied, doubtful), again=again)
+        wanted = replace(self._wanted(place, until, copied, doubtful), again=again, differing=differing)
         portion = yield from _ask(wanted)
         lacking = self._lacking(portion)
         if lacking:
@@ -149,14 +181,20 @@ class _CatchUp:
             raise BadRequest(f"there is no region {self._region}")
         return record
 
-    def _own(self, place: Place) -> tuple[list[Inode], InodeNumber]:
-        """Some of ours that belong to that region, and the last number that was looked at."""
-        state = self._state
-        start, end = keys.inode(place[0]), keys.inode(EVERY_INODE)
-        rows = [records.INODE.decode(raw) for _, raw in state.store.range(start, end, _ROWS_MAX)]
+    def _own(self, place: Place) -> tuple[list[Inode], InodeNumber, tuple[InodeNumber, ...] | None]:
+        """Some of ours that belong to that region; the last number that was looked at; and all, if of a descent."""
+        state, differing = self._state, None
+        if self._footing == footing(state, self._region):
+            first = bisect_left(self._differing, place[0])
+            numbers = differing = tuple(self._differing[first : first + _ROWS_MAX])
+            rows = [inode for inode in map(state.find_inode, numbers) if inode is not None]
+        else:
+            start, end = keys.inode(place[0]), keys.inode(EVERY_INODE)
+            rows = [records.INODE.decode(raw) for _, raw in state.store.range(start, end, _ROWS_MAX)]
+            numbers = tuple(inode.number for inode in rows)
         realms = self._realms()
         mine = [inode for inode in rows if inode.links and inode.realm in realms]
-        return mine, rows[-1].number if len(rows) == _ROWS_MAX else EVERY_INODE
+        return mine, numbers[-1] if len(numbers) == _ROWS_MAX else EVERY_INODE, differing
 
     def _copied(self, number: InodeNumber) -> tuple[LogIndex, InodeNumber]:
         """The moment that an earlier sync made of this inode and those behind it, and up to which."""
@@ -215,11 +253,11 @@ class _CatchUp:
     # Names
 
     def _name_some(self, place: Place) -> Generator[Step, Answer, Place]:
-        mine, until = self._own(place)
+        mine, until, differing = self._own(place)
         directories = [inode for inode in mine if inode.is_directory]
         doubtful = self._doubtful(directories, until, set(self._doubts.rows_among(directories)))
         wanted = self._wanted(place, until, LogIndex(0), doubtful)
-        portion = yield from _ask(replace(wanted, names=True))
+        portion = yield from _ask(replace(wanted, names=True, differing=None if differing is None else ()))
         changes = [change for listing in portion.listings for change in _renamed(self._state, listing)]
         yield from self._log_names(changes)
         return portion.place

@@ -4,18 +4,20 @@ from collections.abc import Callable, Iterator
 from functools import cache, partial
 from typing import Final
 
+from dwd.model.errors import BadRequest
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId
 from dwd.model.segment import Extent
-from dwd.namespace import keys, merge_rows, merging, records, region_rows, taking_over
+from dwd.namespace import keys, merge_rows, merging, merkle, records, region_rows, taking_over
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
 
-_ROWS_MAX: Final = 4096  # looked at for one answer
+_ROWS_MAX: Final = 4096  # told of in one answer, and looked at for one that lists them all
+_PASSED_MAX: Final = 1 << 18  # looked at for another: some seconds
 _BYTES_MAX: Final = 512 * 1024  # of one answer, about: one inode's attributes may come on top
 _PIECE_ROWS: Final = 4096  # extents or names of one inode in one answer
 _ROW_BYTES: Final = 24
@@ -24,17 +26,24 @@ _HASHES_END: Final = 1 << 55
 
 def begin(state: State) -> Begun:
     """What the other is told first."""
-    return Begun(state.volume.changed, tuple(map(shown, region_rows.realms(state).values())), taking_over.seen(state))
+    realms = tuple(map(shown, region_rows.realms(state).values()))
+    return Begun(state.volume.changed, realms, taking_over.seen(state), merkle.VERSION, merkle.lasts(state))
 
 
 def answer(state: State, wanted: Wanted) -> Portion:
-    """What changed since the other had it."""
+    """What changed since the other had it. Raises BadRequest: it has too many suspects."""
+    if wanted.suspects:
+        return _unchanged(state, wanted)
     return _names(state, wanted) if wanted.names else _inodes(state, wanted)
 
 
-def _rows(state: State, place: Place, until: InodeNumber) -> Iterator[Inode]:
-    start, end = keys.inode(place[0]), keys.inode(InodeNumber(until + 1))
-    for _, raw in state.store.range(start, end, _ROWS_MAX):
+def _rows_max(wanted: Wanted) -> int:
+    return _ROWS_MAX if wanted.differing is None else _PASSED_MAX
+
+
+def _rows(state: State, wanted: Wanted) -> Iterator[Inode]:
+    start, end = keys.inode(wanted.place[0]), keys.inode(InodeNumber(wanted.until + 1))
+    for _, raw in state.store.range(start, end, _rows_max(wanted)):
         yield records.INODE.decode(raw)
 
 
@@ -74,21 +83,32 @@ def _sent(state: State, wanted: Wanted) -> dict[RealmId, RealmRecord]:
     return {one.id: one for one in wished if one.home == state.volume.region}
 
 
+def _unchanged(state: State, wanted: Wanted) -> Portion:
+    if len(wanted.suspects) > merkle.FOUND_MAX:
+        raise BadRequest(f"{len(wanted.suspects)} inodes are too many to look at at once")
+    realms, since = _sent(state, wanted), _Since(state, wanted)
+    ours = (one for one in map(state.find_inode, wanted.suspects) if one and one.links and one.realm in realms)
+    leaves = tuple(merkle.leaf(state, one) for one in ours if one.changed <= since(realms[one.realm]))
+    return Portion(wanted.place, unchanged=leaves)
+
+
 def _inodes(state: State, wanted: Wanted) -> Portion:
     realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
     roots, again = set(wanted.roots), set(wanted.again)
+    listed = None if wanted.differing is None else roots.union(wanted.differing)
     named_at = None if merging.has_merging(state) else cache(state.named_at)
     present: list[InodeNumber] = []
     files: list[FileCopy] = []
     room, number, rows = _BYTES_MAX, wanted.place[0], 0
-    for inode in _rows(state, wanted.place, wanted.until):
+    for inode in _rows(state, wanted):
         rows, number = rows + 1, inode.number
         ours = inode.realm in realms
         if inode.links == 0 or not (ours or number in roots):
             continue
-        if room <= 0:
+        if room <= 0 or len(files) == _ROWS_MAX:
             return Portion((number, 0), tuple(present), tuple(files))
-        present.append(number)
+        if listed is None or number in listed:
+            present.append(number)
         whole = number in doubtful
         seen = LogIndex(0) if whole or not ours else since(realms[inode.realm])
         if not whole and (not ours or (inode.changed <= seen and number not in again)):
@@ -104,7 +124,7 @@ def _inodes(state: State, wanted: Wanted) -> Portion:
 
 def _next(wanted: Wanted, number: InodeNumber, rows: int) -> Place:
     """Behind the last one seen, or behind all that were asked for."""
-    last = number if rows == _ROWS_MAX else wanted.until
+    last = number if rows == _rows_max(wanted) else wanted.until
     return InodeNumber(min(last + 1, EVERY_INODE)), 0
 
 
@@ -140,14 +160,14 @@ def _names(state: State, wanted: Wanted) -> Portion:
     realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
     listings: list[Listing] = []
     room, number, rows = _BYTES_MAX, wanted.place[0], 0
-    for inode in _rows(state, wanted.place, wanted.until):
+    for inode in _rows(state, wanted):
         rows, number = rows + 1, inode.number
         realm = realms.get(inode.realm)
         if realm is None or not inode.is_directory or inode.links == 0:
             continue
         if number not in doubtful and inode.changed <= since(realm):
             continue
-        if room <= 0:
+        if room <= 0 or len(listings) == _ROWS_MAX:
             return Portion((number, 0), listings=tuple(listings))
         listing = _listing(state, number, wanted.place[1] if number == wanted.place[0] else 0)
         listings.append(listing)

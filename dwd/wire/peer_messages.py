@@ -30,10 +30,10 @@ from dwd.namespace.commands import Operation
 from dwd.raft.types import Message
 from dwd.wire.region_messages import (
     PACKED_SINCE,
-    AskBranches,
     AskDigests,
     AskLeaves,
     AskSessions,
+    AskSubtrees,
     AskVote,
     AskWord,
     BeginComparing,
@@ -375,7 +375,7 @@ def decode_raft(body: bytes) -> Message:
 def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one line a version
     """The oldest version that has this request."""
     match request:
-        case BeginComparing() | AskBranches() | AskLeaves():
+        case BeginComparing() | AskSubtrees() | AskLeaves():
             return 8
         case ConfirmRead():
             return 7

@@ -19,7 +19,7 @@ from dwd.model.region import NO_REGION, RealmId, RegionId, Seen
 from dwd.model.units import KIB
 from dwd.namespace.commands import FileData, Shipped
 from dwd.namespace.comparing import Look, Moment
-from dwd.namespace.merkle import Branch, Span
+from dwd.namespace.merkle import Span, Subtree
 from dwd.namespace.missing import Origin
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
@@ -171,11 +171,12 @@ class BeginComparing(msgspec.Struct, frozen=True, array_like=True, tag=58):
     """As BeginSync, for questions about the tree of the realms that the other is the home of -> ComparingBegun."""
 
 
-class AskBranches(msgspec.Struct, frozen=True, array_like=True, tag=59):
-    """A question about that tree -> Branches. May be asked again."""
+class AskSubtrees(msgspec.Struct, frozen=True, array_like=True, tag=59):
+    """A question about that tree, or about that of a whole sync -> Subtrees. May be asked again."""
 
-    comparison: int
+    snapshot: int  # the number of the comparison, or of the sync
     spans: tuple[Span, ...]  # none: that was all
+    rate: int = 0
 
 
 class AskLeaves(msgspec.Struct, frozen=True, array_like=True, tag=60):
@@ -298,10 +299,10 @@ class ComparingBegun(msgspec.Struct, frozen=True, array_like=True, tag=61):
     lasts: tuple[InodeNumber, ...]  # the highest inode of those that each region has made
 
 
-class Branches(msgspec.Struct, frozen=True, array_like=True, tag=62):
+class Subtrees(msgspec.Struct, frozen=True, array_like=True, tag=62):
     """One for each span that was asked for."""
 
-    branches: tuple[Branch, ...]
+    subtrees: tuple[Subtree, ...]
 
 
 class Leaves(msgspec.Struct, frozen=True, array_like=True, tag=63):
@@ -327,7 +328,7 @@ RegionRequest: TypeAlias = (
     | AskDigests
     | ConfirmRead
     | BeginComparing
-    | AskBranches
+    | AskSubtrees
     | AskLeaves
 )
 RegionReply: TypeAlias = (
@@ -344,7 +345,7 @@ RegionReply: TypeAlias = (
     | RealmDigests
     | ReadConfirmed
     | ComparingBegun
-    | Branches
+    | Subtrees
     | Leaves
 )
 

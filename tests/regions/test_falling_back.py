@@ -21,13 +21,18 @@ _SYNCED: Final = "all of region 1 is here"
 _EQUAL: Final = "compared with region 1: 0 inodes differ, 0 changed meanwhile"
 
 
-@pytest.fixture
-def even(sites: Callable[[str], Site]) -> tuple[Site, Site]:
-    """Two regions that have 1,000 small files and a large one."""
-    home, away = sites("home"), sites("away")
+def _short_of_outbox(sites: Callable[[str], Site]) -> Site:
+    home = sites("home")
     home.stop()
     home.module = short_outbox.__name__
     home.serve()
+    return home
+
+
+@pytest.fixture
+def even(sites: Callable[[str], Site]) -> tuple[Site, Site]:
+    """Two regions that have 1,000 small files and a large one."""
+    home, away = _short_of_outbox(sites), sites("away")
     here = home.mount()
     for folder in range(_FOLDERS):
         (here / str(folder)).mkdir()
@@ -99,3 +104,30 @@ def test_only_what_differs_crosses_and_a_cut_loses_little(even: tuple[Site, Site
     here, there = home.mount(), away.mount()
     for name in ("large", "new", "0/1", "1/moved"):  # the trees know all but bytes
         assert (here / name).read_bytes() == (there / name).read_bytes()
+
+
+def test_what_is_equal_does_not_cross(sites: Callable[[str], Site]) -> None:
+    """Five files of 20,000 have changed; the comparison behind the sync is counted, too."""
+    home, away = _short_of_outbox(sites), sites("away")
+    here = home.mount()
+    for folder in range(200):
+        (here / str(folder)).mkdir()
+        for name in range(_FILES):
+            os.mknod(here / f"{folder}/{name}")
+    home.unmount()
+    away.enter(home)
+    _wait_until_compared(away, 0)
+    here, changed = home.mount(), [f"{folder}/7" for folder in range(0, 200, 40)]
+
+    def work() -> None:
+        for name in changed:
+            (here / name).write_bytes(b"changed")
+            (here / name).chmod(0o640)
+            os.setxattr(here / name, "user.a", b"b")
+
+    since, before = _away_while(home, away, work)
+    _wait_until_compared(away, since)
+    assert _FELL_BACK in away.log[since:]
+    assert home.wire.bytes - before < 16 * KIB
+    there = away.mount()
+    assert {(there / name).read_bytes() for name in changed} == {b"changed"}

@@ -8,44 +8,40 @@ lacks, so nothing is overwritten. A comparison changes nothing: broken off, it s
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import trio
 
-from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, ProtocolMismatch
+from dwd.model.errors import DwError, NothingToDo, Overloaded, ProtocolMismatch
 from dwd.model.ids import InodeNumber
 from dwd.model.region import RegionId, Seen
 from dwd.model.shown import shown_name
 from dwd.namespace import comparing, merkle, region_rows
 from dwd.namespace.comparing import Look, Moment, Verdict
-from dwd.namespace.merkle import Branch, Descent, Tree
+from dwd.namespace.merkle import Descent
 from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
-from dwd.services.metadata.snapshots import Snapshots, in_thread
+from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions.region_descending import READING_S_MAX, ask, descend
 from dwd.services.regions.region_pulling import Compared, Progress
 from dwd.services.regions.region_syncing import first_failure
 from dwd.services.timing.beats import next_beat
 from dwd.wire.region_messages import (
-    AskBranches,
     AskDigests,
     AskLeaves,
+    AskSubtrees,
     BeginComparing,
-    Branches,
     ComparingBegun,
     Leaves,
     RealmDigests,
-    RegionReply,
-    RegionRequest,
+    Subtrees,
 )
 
-_ReplyT = TypeVar("_ReplyT", bound=RegionReply)
 _log = logging.getLogger("dwd")
 _EVERY_S: Final = 3600.0
 _LOOK_S: Final = 10.0
-_READING_S_MAX: Final = 1800.0  # for an answer that reads every inode
-_ANSWER_S_MAX: Final = 60.0  # for another
-_AGAIN_S: Final = 30.0  # a question is repeated while we make our own answer, or the other would give its snapshot up
+_ANSWER_S_MAX: Final = 60.0  # for an answer that reads little
 _ARRIVAL_S_MAX: Final = 60.0  # fail: for what one has to come to the other
 _ARRIVAL_LOOK_S: Final = 0.1
 _RESTS: Final = 9  # times as long as a comparison took, before the next: a link may come and go all the time
@@ -142,40 +138,20 @@ class Comparing:
         comparing.moment(self.metadata.state, region)  # no snapshot is opened in vain
         async with self.snapshots.held() as state:
             ours = comparing.moment(state, region)
-            begun = await self._ask(region, BeginComparing(), ComparingBegun, _ANSWER_S_MAX)
+            begun = await ask(self.calls, region, BeginComparing(), ComparingBegun, _ANSWER_S_MAX)
             if begun.version != merkle.VERSION:
                 versions = f"its digests are of version {begun.version}, ours of {merkle.VERSION}"
                 raise ProtocolMismatch(f"{versions}: bring the older of the two up to date")
             _check_same_realms(ours, begun.moment)
-            tree, descent = Tree(state, ours.realms), Descent((*merkle.lasts(state), *begun.lasts))
-            while spans := descent.question:
-                descent.take(*await self._both(region, tree, AskBranches(begun.comparison, spans)))
+            descent = await descend(self.calls, region, state, begun.comparison, begun.lasts)
         with suppress(DwError):  # then it gives its snapshot up by itself
-            await self._ask(region, AskBranches(begun.comparison, ()), Branches, _ANSWER_S_MAX)
+            await ask(self.calls, region, AskSubtrees(begun.comparison, ()), Subtrees, _ANSWER_S_MAX)
         return descent, (ours, begun.moment)
-
-    async def _both(self, region: RegionId, tree: Tree, request: AskBranches) -> tuple[Sequence[Branch], ...]:
-        """Our answer and the other's, made side by side."""
-        ours: list[Branch] = []
-        made = trio.Event()
-
-        async def make_ours() -> None:
-            ours.extend(await in_thread(lambda beat: tree.branches(request.spans, beat)))
-            made.set()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(make_ours)
-            while True:
-                theirs = await self._ask(region, request, Branches, _READING_S_MAX)
-                with trio.move_on_after(_AGAIN_S):
-                    await made.wait()
-                    break
-        return ours, theirs.branches
 
     async def _judge(self, region: RegionId, descent: Descent, began: tuple[Moment, Moment]) -> Verdict:
         numbers = tuple(descent.found)
         before = await self._look(region, began[1].position, numbers)
-        there = (await self._ask(region, AskLeaves(numbers, before.moment.position), Leaves, _READING_S_MAX)).look
+        there = (await ask(self.calls, region, AskLeaves(numbers, before.moment.position), Leaves, READING_S_MAX)).look
         looks = before, there, await self._look(region, there.moment.position, numbers)
         _check_same_realms(*began, *(look.moment for look in looks))
         return comparing.judge(self.metadata.state, descent.found, began, looks)
@@ -186,9 +162,8 @@ class Comparing:
             return ()
         found = dict((await self._look(region, (), numbers, with_paths=True)).paths)
         if nameless := tuple(number for number in numbers if number not in found):
-            found.update(
-                (await self._ask(region, AskLeaves(nameless, (), with_paths=True), Leaves, _READING_S_MAX)).look.paths
-            )
+            request = AskLeaves(nameless, (), with_paths=True)
+            found.update((await ask(self.calls, region, request, Leaves, READING_S_MAX)).look.paths)
         return tuple(shown_name(found[number]) if number in found else f"inode {number}" for number in numbers)
 
     async def _look(
@@ -201,12 +176,6 @@ class Comparing:
                 raise Overloaded(f"changes of region {', '.join(names)} do not come to one of the two that compare")
             await trio.sleep(_ARRIVAL_LOOK_S)
         return await self.snapshots.ask(lambda state, _: comparing.look(state, home, numbers, with_paths=with_paths))
-
-    async def _ask(self, region: RegionId, request: RegionRequest, expected: type[_ReplyT], seconds: float) -> _ReplyT:
-        reply, _ = await self.calls.ask(region, request, seconds)
-        if not isinstance(reply, expected):
-            raise BadRequest(f"region {region} answers {type(reply).__name__}")
-        return reply
 
 
 def _check_same_realms(*moments: Moment) -> None:

@@ -90,6 +90,7 @@ class Progress:
     compared: Compared | None = None  # the last time
     is_to_compare: bool = False  # it was away since, or synced
     is_just_synced: bool = False  # no comparison was begun since: the next does not wait for a rest to end
+    descents: int = 0  # of whole syncs that were begun since one has ended
     uncompared: str = ""  # why the last attempt came to nothing
     pull: Pull | None = None  # the last
     lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # as hold_up_word() wants it

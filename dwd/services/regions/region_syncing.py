@@ -1,6 +1,7 @@
 """Take a whole sync of another region, where its outbox does not reach back to what we have.
 
-Rules: what is here is a mixture until the last part is logged, and the state says so. What is next is decided by
+Rules: it begins with a descent of the Merkle trees, which says what it speaks of (region_descending.py). From then on
+what is here is a mixture until the last part is logged, and the state says so. What is next is decided by
 dwd.namespace.sync_receiving; its commands are logged in order, while bytes for those that follow are on their way.
 Broken off, it begins again, and files that were copied are not sent anew. One that was not whole is, so bytes wait a
 while for a link that is cut. A comparison follows it (region_comparing.py).
@@ -10,7 +11,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial
-from typing import Final, TypeVar, assert_never
+from typing import Final, TypeAlias, TypeVar, assert_never
 
 import attrs
 import trio
@@ -24,7 +25,8 @@ from dwd.model.segment import Segment
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import FileData, StoreData, Transfer
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Fetch, Merge, Step, catch_up
+from dwd.namespace.sync_receiving import Answer, Differing, Fetch, Merge, Step, catch_up, opening
+from dwd.services.regions.region_descending import ask
 from dwd.services.regions.region_pulling import RegionPuller, Stored, Way
 from dwd.wire.region_messages import (
     AskSync,
@@ -43,7 +45,10 @@ _ANSWER_S_MAX: Final = 60.0
 _AT_ONCE_MAX: Final = 8  # segments on their way; then the next step waits
 _AGAIN_S: Final = 1.0
 _TRIES_MAX: Final = 300  # of bytes, while the other region cannot be reached; then the sync is broken off
+_DESCENTS_MAX: Final = 3  # each reads all rows in both regions: a sync that is broken off more often goes on without
 _TO_COME: Final = Protection(1, 0)
+
+Descend: TypeAlias = Callable[[Way, SyncBegun], Awaitable[Differing | None]]
 
 
 @attrs.define(eq=False)
@@ -56,9 +61,10 @@ class _Coming:
 
 
 class RegionSyncer:
-    """One sync of one region. `before`: what is to be saved of what is here."""
+    """One sync of one region. `before`: what is to be saved of what is here; `descend`: what differs."""
 
-    def __init__(self, way: Way, before: Callable[[RegionId], Awaitable[None]]) -> None:
+    def __init__(self, way: Way, before: Callable[[RegionId], Awaitable[None]], descend: Descend) -> None:
+        self._descend = descend
         self._way = way
         self._metadata = way.metadata
         self._segments = way.segments
@@ -77,6 +83,7 @@ class RegionSyncer:
             await self._broken_off(first_failure(failures))
         else:
             self._progress.is_to_compare = self._progress.is_just_synced = True
+            self._progress.descents = 0
             _log.info("all of region %d is here: what it does from now on follows", region)
         finally:
             await self._remove_unnamed()
@@ -94,8 +101,9 @@ class RegionSyncer:
         copied = merging.copied_from(self._metadata.state)
         begun = await self._ask(BeginSync(), SyncBegun)
         self._progress.problem = ""
+        differing = await self._differing(begun)
         doubts = None if self._progress.compared is None else self._progress.compared.verdict.doubts
-        steps = catch_up(self._metadata.state, self._way.region, begun.begun, doubts)
+        steps = catch_up(self._metadata.state, self._way.region, begun.begun, doubts, differing)
         told = next(steps)
         if isinstance(told, Transfer):
             await self._log(told)  # now the state knows of every new home, and what is here and not there
@@ -104,6 +112,16 @@ class RegionSyncer:
             raise Overloaded("active-active directories have to be copied, too: it begins again")
         await self._before(self._way.region)
         await self._perform(steps, begun)
+
+    async def _differing(self, begun: SyncBegun) -> Differing | None:
+        """None: every inode is to be listed."""
+        if self._progress.descents >= _DESCENTS_MAX:
+            return None
+        self._progress.descents += 1
+        record = region_rows.find_region(self._metadata.state, self._way.region)
+        if record is not None and record.torn:  # rows of a sync that was cancelled are not to come behind our snapshot
+            await self._log(opening(self._way.region, begun.begun))
+        return await self._descend(self._way, begun)
 
     def _hindrance(self) -> str:
         """Why it cannot begin yet; empty: it can."""
@@ -149,10 +167,7 @@ class RegionSyncer:
         return LogIndex(0) if record is None else record.applied
 
     async def _ask(self, request: RegionRequest, expected: type[_ReplyT]) -> _ReplyT:
-        reply, _ = await self._way.calls.ask(self._way.region, request, _ANSWER_S_MAX)
-        if not isinstance(reply, expected):
-            raise BadRequest(f"region {self._way.region} answers {type(reply).__name__}")
-        return reply
+        return await ask(self._way.calls, self._way.region, request, expected, _ANSWER_S_MAX)
 
     def _promise(self, step: Fetch, moment: LogIndex, nursery: trio.Nursery) -> StoreData:
         """Have the bytes fetched; until they are here a segment stands for them that is not there."""
@@ -194,6 +209,7 @@ class RegionSyncer:
 
     def _do_without_doubted_bytes(self) -> None:
         """If the home cannot read them, no sync that asks for them ends, and nothing else comes meanwhile."""
+        self._progress.descents = _DESCENTS_MAX  # another would find them again
         if (last := self._progress.compared) is not None:
             verdict = attrs.evolve(last.verdict, doubts=last.verdict.doubts.without_files())
             self._progress.compared = attrs.evolve(last, verdict=verdict)

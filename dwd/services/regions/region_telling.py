@@ -20,7 +20,7 @@ from dwd.namespace.store import Store
 from dwd.namespace.sync_sending import answer, begin
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.metadata.snapshots import Beat, in_thread
-from dwd.wire.region_messages import AskBranches, AskSync, BeginSync, Branches, ComparingBegun, SyncAnswer, SyncBegun
+from dwd.wire.region_messages import AskSubtrees, AskSync, BeginSync, ComparingBegun, Subtrees, SyncAnswer, SyncBegun
 
 _T = TypeVar("_T")
 _IDLE_S: Final = 120.0
@@ -76,21 +76,21 @@ class Telling:
         """What changed since that region had it. Raises NothingToDo: there is no such sync (any more)."""
         return SyncAnswer(await self._ask(region, request.sync, lambda sync, _: answer(sync.state, request.wanted)))
 
-    async def branches(self, region: RegionId, request: AskBranches) -> Branches:
+    async def subtrees(self, region: RegionId, request: AskSubtrees) -> Subtrees:
         """Of our tree; a question for none ends the comparison. Raises NothingToDo likewise; BadRequest."""
 
-        def question(sync: _Sync, beat: Beat) -> tuple[merkle.Branch, ...]:
+        def question(sync: _Sync, beat: Beat) -> tuple[merkle.Subtree, ...]:
             def go_on(done: int) -> None:
                 beat(done)
                 if sync.is_over:
                     raise NothingToDo(_GIVEN_UP)
 
-            return sync.tree.branches(request.spans, go_on)
+            return sync.tree.subtrees(request.spans, go_on)
 
-        found = await self._ask(region, request.comparison, question)
-        if not request.spans and self._is_open(region, request.comparison):
+        found = await self._ask(region, request.snapshot, question)
+        if not request.spans and self._is_open(region, request.snapshot):
             await self._end(region)
-        return Branches(found)
+        return Subtrees(found)
 
     def _is_open(self, region: RegionId, number: int) -> bool:
         return region in self._syncs and self._syncs[region].id == number

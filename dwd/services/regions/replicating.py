@@ -20,7 +20,7 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_mending import RegionMender
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
-from dwd.services.regions.region_syncing import RegionSyncer
+from dwd.services.regions.region_syncing import Descend, RegionSyncer
 from dwd.services.regions.region_uncovering import Uncovering
 from dwd.services.segments.segments import Segments
 from dwd.services.timing.beats import next_beat
@@ -46,17 +46,20 @@ class Replicating:
         space: SpaceKeeper,
         calls: RegionCalls,
         keep: Callable[[RegionId], Awaitable[None]],
+        descend: Descend,
         rate: Callable[[RegionId], int],
         target_s: float,
     ) -> None:
         """`keep`: save what is here and is not that region's, before a whole sync takes its place.
 
+        `descend`: find what such a sync is to speak of.
         `rate`: bytes a second that may come from a region now; 0: no bound.
         `target_s`: within which changes are to come.
         """
         self._rate = rate
         self._target_s = target_s
         self._keep = keep
+        self._descend = descend
         self._metadata = metadata
         self._segments = segments
         self._space = space
@@ -154,6 +157,6 @@ class Replicating:
             with followed.turn:
                 record = region_rows.find_region(self._metadata.state, way.region)
                 if followed.progress.whole or (record is not None and record.torn):
-                    await RegionSyncer(way, self._keep).run()
+                    await RegionSyncer(way, self._keep, self._descend).run()
                 else:
                     await RegionPuller(way).run()

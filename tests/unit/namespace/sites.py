@@ -1,20 +1,24 @@
 """Several regions in one process: each a volume with a log of its own, and what goes from one to the other by hand."""
 
+from collections.abc import Generator
 from typing import TypeAlias
 
+import attrs
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId, VolumeId
 from dwd.model.region import RealmId, RegionId, RegionStanding
-from dwd.namespace import keys, outbox, records, region_rows, regions, sync_sending
+from dwd.namespace import keys, merkle, outbox, records, region_rows, regions, sync_descending, sync_sending
 from dwd.namespace.commands import FileData, MakeNode, Operation, Replicate, Shipped, StoreData, Transfer
+from dwd.namespace.comparing import realms_of
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.realms import shown
 from dwd.namespace.region_commands import Acked, EnterRegions, FoundRegions, PutRegion
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
+from dwd.namespace.sync_descending import Silent
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Doubts, Fetch, Merge, Piece, catch_up
+from dwd.namespace.sync_receiving import Answer, Differing, Doubts, Fetch, Merge, Piece, Step, catch_up
 from tests.unit.namespace.volume import Volume
 
 GROUP = b"g" * 16
@@ -154,23 +158,55 @@ def copy_of(state: State) -> State:
     return State(store)
 
 
+def descended(snapshot: State, site: Site) -> tuple[Differing, Silent] | None:
+    """What a descent before a whole sync from that snapshot comes to; None: all inodes are to be listed."""
+    state, region, begun = site.state, snapshot.volume.region, sync_sending.begin(snapshot)
+    if not sync_descending.is_worth_it(state, region, begun):
+        return None
+    descent = merkle.Descent((*merkle.lasts(state), *begun.lasts))
+    trees = [merkle.Tree(one, realms_of(one, region)) for one in (state, snapshot)]
+    while spans := descent.question:
+        descent.take(*(tree.subtrees(spans, lambda _: None) for tree in trees))
+    differing, wanted = (
+        sync_descending.differing(state, region, descent),
+        sync_descending.question(state, region, descent, ()),
+    )
+    if differing is None:
+        return None
+    silent = sync_descending.silent(state, descent, sync_sending.answer(snapshot, wanted).unchanged)
+    return attrs.evolve(differing, doubts=silent.doubts), silent
+
+
 def sync(
     origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None, doubts: Doubts | None = None
 ) -> bool:
     """A whole sync; after so many steps it is broken off. Says whether it came to its end; `told`: all steps."""
     snapshot = copy_of(origin.state)
-    answer: object = None
-    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot), doubts)
+    found = descended(snapshot, site)
+    going = catch_up(site.state, origin.region, sync_sending.begin(snapshot), doubts, found[0] if found else None)
+    return drive(going, origin, site, steps, told)
+
+
+def listing_sync(origin: Site, site: Site, steps: int = 1 << 30, doubts: Doubts | None = None) -> bool:
+    """The same without a descent, as from an older region."""
+    return drive(catch_up(site.state, origin.region, sync_sending.begin(origin.state), doubts), origin, site, steps)
+
+
+def drive(
+    going: Generator[Step, Answer, None], origin: Site, site: Site, steps: int, told: list[object] | None = None
+) -> bool:
+    """So many steps of a whole sync, while the origin stands still."""
+    answer: Answer = None
     for _ in range(steps):
         try:
-            step = going.send(answer)  # type: ignore[arg-type]
+            step = going.send(answer)
         except StopIteration:
             return True
         if told is not None:
             told.append(step)
         match step:
             case Wanted():
-                answer = sync_sending.answer(snapshot, step)
+                answer = sync_sending.answer(origin.state, step)
             case Fetch(pieces):
                 answer = fetched(origin, site, pieces)
             case Merge():

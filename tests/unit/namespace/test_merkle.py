@@ -22,7 +22,7 @@ from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_receiving import Fetch
 from tests.unit.namespace.divergence import PLANTS, Plant, another_owner, other_bytes, silently, two_alike
-from tests.unit.namespace.sites import Site, found, ship, sync
+from tests.unit.namespace.sites import Site, found, listing_sync, ship, sync
 from tests.unit.namespace.volume import FILE
 
 _INODE: Final = Inode(LogIndex(1), ROOT, FILE, 1, 0, 0, 0, 0, 0)
@@ -47,7 +47,7 @@ def _descend(ours: State, theirs: State) -> tuple[Descent, list[tuple[Span, ...]
     asked = []
     while spans := descent.question:
         asked.append(spans)
-        descent.take(*(tree.branches(spans, _quiet) for tree in trees))
+        descent.take(*(tree.subtrees(spans, _quiet) for tree in trees))
     return descent, asked
 
 
@@ -72,7 +72,7 @@ def test_sixteen_times_the_inodes_take_one_question_more(height: int, difference
 
 
 def test_rows_are_read_about_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Though only a few branches are kept."""
+    """Though only a few subtrees are kept."""
     monkeypatch.setattr(merkle, "_KEPT_MAX", 8)
     owners = {InodeNumber(number): 1 for number in range(1, 5000)}
     monkeypatch.setattr(merkle, "leaf", leaf := Mock(wraps=merkle.leaf))
@@ -94,11 +94,11 @@ def test_what_is_no_question_or_no_answer_is_refused() -> None:
     tree, descent = Tree(_owned({ROOT: 1}), {ROOT_REALM}), Descent([ROOT])
     for spans in ([(ROOT, 1)], [(InodeNumber(0), 0)], [(InodeNumber(0), 99)], descent.question * 257):
         with pytest.raises(BadRequest):
-            tree.branches(spans, _quiet)
+            tree.subtrees(spans, _quiet)
     asked = descent.question
     for theirs in ((), ((b"short",),)):
         with pytest.raises(BadRequest):
-            descent.take(tree.branches(asked, _quiet), theirs)
+            descent.take(tree.subtrees(asked, _quiet), theirs)
     assert descent.question == asked
 
 
@@ -108,8 +108,8 @@ def test_digests_have_not_changed() -> None:
     number = site.make(b"f").number
     site.write(number, 3, b"data")
     site.do(SetXattr(number, b"user.a", b"b"))
-    (branch,) = Tree(site.state, {ROOT_REALM}).branches([(InodeNumber(0), 2)], _quiet)
-    assert (merkle.VERSION, b"".join(branch).hex()) == (1, "a07f1345c17af328eb631398ed7da374")
+    (subtree,) = Tree(site.state, {ROOT_REALM}).subtrees([(InodeNumber(0), 2)], _quiet)
+    assert (merkle.VERSION, b"".join(subtree).hex()) == (1, "a07f1345c17af328eb631398ed7da374")
     position = comparing.moment(site.state, site.region).position
     ((_, flat),) = comparing.flat_digests(site.state, site.region, position, _quiet)
     assert flat.hex() == "43291a7ed863205ba70703f24f52118fd8b919d1747783882c12c72af9b6acb5"
@@ -161,10 +161,10 @@ def test_mending_is_broken_off_at_any_step(is_remembered: bool) -> None:
         for plant, number in zip(PLANTS, files, strict=False):
             plant(away, number)
         doubts = _verdict(home, away).doubts
-        is_over, steps = sync(home, away, steps, doubts=doubts), steps + 1
-        assert sync(home, away, doubts=doubts if is_remembered else None)
+        is_over, steps = listing_sync(home, away, steps, doubts), steps + 1
+        assert listing_sync(home, away, doubts=doubts if is_remembered else None)
         if not is_remembered:
-            assert sync(home, away, doubts=_verdict(home, away).doubts)
+            assert listing_sync(home, away, doubts=_verdict(home, away).doubts)
         assert away.view() == home.view(), steps
         away.check()
 
@@ -208,7 +208,7 @@ def test_mending_does_not_hide_the_wrong_bytes_of_a_file_that_was_left_out() -> 
     here, there = (comparing.look(s.state, home.region, descent.found, with_paths=False) for s in (away, home))
     verdict = comparing.judge(away.state, descent.found, (began[0], began[1]), (here, there, here))
     assert verdict.differing == {files[2]}
-    assert sync(home, away, doubts=verdict.doubts)
+    assert listing_sync(home, away, doubts=verdict.doubts)
     assert _verdict(home, away).doubts.content == {files[1]}
 
 

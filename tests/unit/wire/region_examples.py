@@ -59,7 +59,7 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.AskDigests(((RegionId(1), LogIndex(3)),)),
     wire.ConfirmRead(RealmId(0), 3, RegionId(1)),
     wire.BeginComparing(),
-    wire.AskBranches(1 << 60, ((InodeNumber(16), 1),)),
+    wire.AskSubtrees(1 << 60, ((InodeNumber(16), 1),)),
     wire.AskLeaves((_ROOT,), _MOMENT.position, with_paths=True),
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
@@ -87,6 +87,6 @@ REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RealmDigests(((RealmId(0), b"d"),)),
     wire.ReadConfirmed(LogIndex(7)),
     wire.ComparingBegun(1 << 60, 1, _MOMENT, (InodeNumber(9),)),
-    wire.Branches(((b"d", b""),)),
+    wire.Subtrees(((b"d", b""),)),
     wire.Leaves(Look(_MOMENT, (Leaf(_ROOT, LogIndex(5), 0o100000, RealmId(0), b"d", b"c"),), ((_ROOT, b"/"),))),
 ]

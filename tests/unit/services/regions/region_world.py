@@ -4,7 +4,7 @@ import stat
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from itertools import permutations
-from typing import cast
+from typing import NoReturn, cast
 
 import attrs
 import trio
@@ -132,11 +132,11 @@ class Region:
     def replicating(self) -> Replicating:
         """What follows all others, as long as no whole sync has to come."""
 
-        async def keep(_: RegionId) -> None:
+        async def never(*_: object) -> NoReturn:
             raise AssertionError
 
         parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
-        return Replicating(*parts, keep, lambda _: 0, LagTarget().seconds)
+        return Replicating(*parts, never, never, lambda _: 0, LagTarget().seconds)
 
     async def change(self, operation: Operation) -> bool:
         """Change something as a mount does; says whether that was acknowledged."""

@@ -127,7 +127,8 @@ class Pair:
                 await meanwhile()
             return await way.calls.ask(region, request, seconds)
 
-        await RegionSyncer(attrs.evolve(way, calls=cast("RegionCalls", SimpleNamespace(ask=ask))), AsyncMock()).run()
+        slow = attrs.evolve(way, calls=cast("RegionCalls", SimpleNamespace(ask=ask)))
+        await RegionSyncer(slow, AsyncMock(), AsyncMock(return_value=None)).run()
 
     async def seen(self) -> bytes:
         """In the other region, byte by byte: a question mark for each that cannot be read."""

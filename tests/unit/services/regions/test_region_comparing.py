@@ -26,15 +26,16 @@ from dwd.services.files.reading import FileReader
 from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions import stray_keeping
 from dwd.services.regions.region_comparing import Comparing
+from dwd.services.regions.region_descending import Descending
 from dwd.services.regions.region_pulling import Compared, Progress, RegionPuller, Way
 from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.services.regions.region_telling import Telling
 from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import (
-    AskBranches,
     AskDigests,
     AskLeaves,
+    AskSubtrees,
     AskSync,
     BeginComparing,
     BeginSync,
@@ -114,8 +115,8 @@ class _Pair:
         match request:
             case BeginComparing():
                 return await self.telling.begin_comparing(sender)
-            case AskBranches():
-                return await self.telling.branches(sender, request)
+            case AskSubtrees():
+                return await self.telling.subtrees(sender, request)
             case AskLeaves():
                 return await self.service(self.home).leaves(request)
             case BeginSync():
@@ -146,7 +147,8 @@ class _Pair:
             return reply, bytes(payload)
 
         parts = (here.metadata, here.segments, cast("SpaceKeeper", Roomy()), SimpleNamespace(ask=ask))
-        await RegionSyncer(Way(home.region, *parts, self.progress, lambda: 0), _nothing).run()
+        descend = Descending(Snapshots(*self._parts(away.state)), self.keep).differing
+        await RegionSyncer(Way(home.region, *parts, self.progress, lambda: 0), _nothing, descend).run()
         return fetched
 
 
@@ -168,7 +170,7 @@ async def test_what_differs_in_silence_is_found_and_only_that_travels(autojump_c
     home, away, files = divergence.two_alike()
     pair = _Pair(home.state, away.state)
     await pair.run(60)
-    assert [type(one) for one in pair.asked] == [BeginComparing, AskBranches, AskBranches]
+    assert [type(one) for one in pair.asked] == [BeginComparing, AskSubtrees, AskSubtrees]
     divergence.other_bytes(away, files[3])
     divergence.another_owner(away, files[4])
     await pair.run(3000)
@@ -387,3 +389,40 @@ async def test_what_cannot_be_kept_is_not_mended_unasked(
     assert (pair.compared.paths[0], bool(pair.compared.unmended), pair.mended) == ("/", True, 0)
     await pair.run(3700)
     assert (pair.compared.unmended, pair.mended) == ("", 1)
+
+
+async def test_a_sync_keeps_what_its_descent_would_destroy(autojump_clock: MockClock, tmp_path: Path) -> None:
+    """No comparison has come before; and where it cannot be kept, it stays."""
+    home, away, files = divergence.two_alike()
+    for plant, number in zip((divergence.gone, divergence.shorter, divergence.another_owner), files, strict=False):
+        plant(home, number)
+    pair, before = _Pair(home.state, away.state), away.view()
+    pair.keep_in(tmp_path, away)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(stray_keeping, "_DIFFERING_BYTES_MAX", 1)
+        await pair.sync(home, away)
+    assert (pair.progress.is_just_synced, away.view()) == (True, before)
+    await pair.sync(home, away)
+    (folder,) = KeptFiles(tmp_path).names()
+    assert _contents(Path(folder)) == {str(number): b"bytes of %d" % number for number in files[:2]}
+    assert away.view() == home.view()
+
+
+async def test_descents_that_fail_hold_no_sync_up(autojump_clock: MockClock) -> None:
+    """The region is no mixture meanwhile; the fourth sync lists all inodes, and the one behind it descends again."""
+    home, away, files = divergence.two_alike()
+    home.write(files[0], 0, b"new")
+    pair, before = _Pair(home.state, away.state), away.rows()
+
+    def cut(request: RegionRequest) -> None:
+        if isinstance(request, AskSubtrees):
+            raise Unreachable("the wire is cut")
+
+    pair.before = cut
+    for _ in range(3):
+        await pair.sync(home, away)
+        assert away.rows() == before
+    await pair.sync(home, away)
+    assert (away.view(), pair.progress.problem) == (home.view(), "")
+    await pair.sync(home, away)
+    assert pair.progress.problem == "the wire is cut"
