@@ -25,12 +25,12 @@ from dwd.services.consensus.consensus import Consensus
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Beat, in_thread
 from dwd.wire.region_messages import (
-    AskBranches,
+    AskSubtrees,
     AskSync,
     BeginSync,
-    Branches,
     ComparingBegun,
     FetchFiles,
+    Subtrees,
     SyncAnswer,
     SyncBegun,
 )
@@ -103,21 +103,21 @@ class Telling:
             return await self._ask(region, sync.id, lambda sync, _: laid(sync.state, request.files))
         return {}
 
-    async def branches(self, region: RegionId, request: AskBranches) -> Branches:
+    async def subtrees(self, region: RegionId, request: AskSubtrees) -> Subtrees:
         """Of our tree; a question for none ends the comparison. Raises NothingToDo likewise; BadRequest."""
 
-        def question(sync: _Sync, beat: Beat) -> tuple[merkle.Branch, ...]:
+        def question(sync: _Sync, beat: Beat) -> tuple[merkle.Subtree, ...]:
             def go_on(done: int) -> None:
                 beat(done)
                 if sync.is_over:
                     raise NothingToDo(_GIVEN_UP)
 
-            return sync.tree.branches(request.spans, go_on)
+            return sync.tree.subtrees(request.spans, go_on)
 
-        found = await self._ask(region, request.comparison, question)
-        if not request.spans and self._is_open(region, request.comparison):
+        found = await self._ask(region, request.snapshot, question)
+        if not request.spans and self._is_open(region, request.snapshot):
             await self._end(region)
-        return Branches(found)
+        return Subtrees(found)
 
     def _is_open(self, region: RegionId, number: int) -> bool:
         return region in self._syncs and self._syncs[region].id == number
