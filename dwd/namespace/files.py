@@ -263,7 +263,9 @@ def relocate(state: State, op: Relocate) -> Done:
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
     placed: list[Placed] = []
-    filling = {move for move in op.moves if _fills(state, move)}  # now: to put one part changes the rest
+    lacking = {number for number in {move.number for move in op.moves} if state.store.get(keys.missing(number))}
+    # Now: to put one part changes the rest.
+    filling = {move for move in op.moves if move.number in lacking and _fills(state, move)}
     for move in op.moves:
         extent = state.find_extent(move.number, move.offset)
         if move in filling:

@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 
 from dwd.model.ids import InodeNumber, SegmentId
-from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
+from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Extent, Placed, Segment
 from dwd.model.units import KIB
@@ -79,21 +79,31 @@ def bounded(moves: Iterable[Move], protection: Protection) -> RepackPlan:
     return RepackPlan(tuple(chosen), protection)
 
 
-def plan_inline(state: State, default: Protection) -> RepackPlan:
-    """Bytes that came inline, file by file: of those that have the first one's protection."""
+def planning_inline(state: State, default: Protection) -> Generator[None, None, RepackPlan]:
+    """Bytes that came inline, file by file: of those that have the first one's protection.
+
+    Yields as planning_compaction() does: a file may have a million other extents.
+    """
     rows = state.store.range(*keys.table(b"B"), _SCAN_ROWS)
-    numbers = [InodeNumber(keys.number_of(key)) for key, _ in rows]
+    numbers = [number for key, _ in rows if not state.is_reaped_in_part(number := InodeNumber(keys.number_of(key)))]
     wanted = [effective(state, number, default) for number in numbers]
     protection = wanted[0] if wanted else default
-
-    def moves() -> Iterator[Move]:
-        for number, its in zip(numbers, wanted, strict=True):
-            inode = state.find_inode(number) if its == protection else None
-            for offset, extent in state.extents(number, 0, inode.size if inode else 0):
-                if extent.data:
-                    yield Move(number, offset, extent)
-
-    return bounded(moves(), protection)
+    moves: list[Move] = []
+    total = looked = 0
+    for number in [number for number, its in zip(numbers, wanted, strict=True) if its == protection]:
+        goal = min(total + state.inline_bytes(number), SEGMENT_BYTES_MAX)
+        for offset, extent in state.extents(number, 0, FILE_BYTES_MAX):
+            if extent.data:
+                moves.append(Move(number, offset, extent))
+                total += extent.length
+            looked += 1
+            if not looked % _LOOK_RANGES:
+                yield
+            if total >= goal or len(moves) == SEGMENT_RANGES_MAX:
+                break
+        if total >= SEGMENT_BYTES_MAX or len(moves) == SEGMENT_RANGES_MAX:
+            break
+    return bounded(moves, protection)
 
 
 def planning_compaction(
@@ -115,8 +125,8 @@ def planning_compaction(
             living: list[Move] = []
             contents = state.contents(segment.id)
             for first in range(0, len(contents), _LOOK_RANGES):
-                found = _living_of(state, segment, contents[first : first + _LOOK_RANGES])
-                living += [move for move in found if not state.is_reaped_in_part(move.number)]
+                some = contents[first : first + _LOOK_RANGES]
+                living += _living_of(state, segment, (one for one in some if not state.is_reaped_in_part(one.inode)))
                 yield
             alike = packing.alike(living)
             if not packing.fits(alike):

@@ -36,7 +36,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.converting import Position, begin, plan_conversion, plan_policy_walk
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import list_directory, list_xattrs
-from dwd.namespace.repacking import plan_inline
+from tests.unit.namespace.compaction import plan_inline
 from tests.unit.namespace.test_repacking import perform
 from tests.unit.namespace.volume import DIRECTORY, FILE, LINK, MIRROR, NONE, RS, Volume
 

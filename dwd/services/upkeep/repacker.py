@@ -3,8 +3,10 @@
 Plans of a conversion, of an upgrade and of misfits are performed here too (dwd.namespace.converting).
 """
 
+from collections.abc import Generator
 from contextlib import suppress
 from functools import partial
+from typing import TypeVar
 
 import trio
 
@@ -13,7 +15,7 @@ from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
 from dwd.namespace.commands import Relocate
-from dwd.namespace.repacking import Move, RepackPlan, plan_inline, planning_compaction, runs_of
+from dwd.namespace.repacking import Move, RepackPlan, planning_compaction, planning_inline, runs_of
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.services.timing.beats import next_beat
@@ -22,6 +24,20 @@ from dwd.services.timing.leisure import Leisure
 _PERIOD_S = 1.0
 _INLINE_PLANS_MAX = 8  # performed in one turn: somewhat more than the high mark
 _INLINE_AGE_S = 30.0  # inline bytes are packed after this long even when they are few
+
+_Plan = TypeVar("_Plan")
+
+
+async def _at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
+    """While others go on: there may be many pieces to look for."""
+    leisure = Leisure()
+    while True:
+        try:
+            next(planning)
+        except StopIteration as end:
+            plan: _Plan = end.value
+            return plan
+        await leisure.rest()
 
 
 class Repacker:
@@ -55,30 +71,22 @@ class Repacker:
             return
         self._inline_since = now
         for _ in range(_INLINE_PLANS_MAX):
-            plan = plan_inline(self._metadata.state, self._segments.protection)
+            plan = await _at_leisure(planning_inline(self._metadata.state, self._segments.protection))
             if not plan.moves:
                 return
             await self.perform(plan)
+            waiting -= plan.bytes
+            if waiting <= 0:
+                return  # what has come since would make a tiny segment, and so would what comes during that
 
     async def _compact(self) -> None:
-        plan, following = await self._plan_compaction()
+        planning = planning_compaction(self._metadata.state, self._position, self._segments.protection)
+        plan, following = await _at_leisure(planning)
         moved = 0
         with suppress(NoSpace):  # for the margin of these bytes, perhaps
             moved = await self.perform(plan) if plan.moves else 0
         # What cannot be moved must not hold up what is behind it: the next round tries again.
         self._position = following if moved else max((m.extent.segment for m in plan.moves), default=following)
-
-    async def _plan_compaction(self) -> tuple[RepackPlan, SegmentId]:
-        """While others go on: there may be many pieces to look for."""
-        planning = planning_compaction(self._metadata.state, self._position, self._segments.protection)
-        leisure = Leisure()
-        while True:
-            try:
-                next(planning)
-            except StopIteration as end:
-                plan: tuple[RepackPlan, SegmentId] = end.value
-                return plan
-            await leisure.rest()
 
     async def perform(self, plan: RepackPlan) -> int:
         """Copy a plan's bytes into a new segment and point the extents there; says how many moved.

@@ -29,13 +29,12 @@ from dwd.namespace.commands import (
 from dwd.namespace.outcomes import Done, Outcome
 from dwd.namespace.queries import extents_within, list_directory, list_xattrs
 from dwd.namespace.region_commands import Confirm, EnterRegions, FoundRegions, MergeByName, PutRealm, PutRegion
-from dwd.namespace.repacking import plan_inline
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.survey import survey
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import Answer, Fetch, Merge, catch_up
-from tests.unit.namespace.compaction import plan_compaction
+from tests.unit.namespace.compaction import plan_compaction, plan_inline
 
 SEED = 7
 GROUP = bytes(range(16))

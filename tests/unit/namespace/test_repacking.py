@@ -8,9 +8,9 @@ from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.segment import Extent
 from dwd.namespace.commands import FileData, Reap, Relocate, SetPolicy, StoreData, Unlink
-from dwd.namespace.repacking import RepackPlan, plan_inline
+from dwd.namespace.repacking import RepackPlan
 from dwd.namespace.state import State
-from tests.unit.namespace.compaction import plan_compaction
+from tests.unit.namespace.compaction import plan_compaction, plan_inline
 from tests.unit.namespace.volume import MIRROR, NONE, RS, Volume
 
 START = SegmentId(0)

@@ -35,7 +35,6 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.passing import passed
 from dwd.namespace.realms import shown
-from dwd.namespace.repacking import plan_inline
 from dwd.ports import RegionCalls
 from dwd.services.files.reading import FileReader, SalvagingReader
 from dwd.services.metadata.snapshots import Snapshots
@@ -54,6 +53,7 @@ from dwd.wire.region_messages import (
     SyncAnswer,
     SyncBegun,
 )
+from tests.unit.namespace.compaction import plan_inline
 from tests.unit.namespace.sites import copy_of, cursor, enter, found, ship, sync
 from tests.unit.namespace.volume import STEP_NS
 from tests.unit.services.regions.region_world import Region, World, pulling
