@@ -391,6 +391,8 @@ class MountConnection:
             self._answer(correlation, reply)
 
         self._hand.take()
+        if self._services.space.is_roomy:
+            self._services.metadata.haste.note()
         self._services.metadata.when_durable(durable)
 
     def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:

@@ -41,7 +41,7 @@ from tests.lease_simulation.processes import End, Mailbox, Process
 from tests.unit.services.stand_ins import NoSyncs
 
 _ROOM: Final = SimpleNamespace(available=1 << 40)
-_SPACE: Final[Any] = SimpleNamespace(room=lambda: _ROOM, check_metadata=lambda: None)
+_SPACE: Final[Any] = SimpleNamespace(room=lambda: _ROOM, check_metadata=lambda: None, is_roomy=True)
 _NO_REGIONS: Final[Any] = SimpleNamespace(is_sent=lambda _: False, is_far=lambda _: False, realm_of=lambda _: None)
 _UNUSED: Final[Any] = None  # bricks: all bytes are few enough for the log; the reaper: no inode is ever forgotten
 

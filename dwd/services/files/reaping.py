@@ -15,9 +15,11 @@ from dwd.model.ids import InodeNumber, NodeId
 from dwd.namespace.commands import Reap
 from dwd.namespace.state import State
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.timing.haste import Courtesy
 
 _BATCH: Final = 256  # orphans reaped by one command
 _REST: Final = 2.0  # times what a part of a file with many extents took, before its next one
+_GIVEN_S: Final = 0.25  # more, while programs wait for syncs
 _LOOK_S: Final = 1.0  # at orphans that wait for nodes whose sessions may have been closed, or that stay away
 
 
@@ -33,6 +35,7 @@ class Reaper:
         """`holding`: the nodes that have sessions which may hold orphans."""
         self._metadata = metadata
         self._holding = holding
+        self._courtesy = Courtesy(metadata.haste)
         self._let_go: dict[InodeNumber, set[NodeId]] = {}  # of those that wait for other nodes
         self._free: deque[InodeNumber] = deque()
         self._wake = trio.Event()
@@ -74,6 +77,7 @@ class Reaper:
             self.look()
             while self._free:
                 await self.reap_batch()
+            self._courtesy.caught_up()
 
     async def reap_batch(self) -> None:
         """Reap some of what nobody holds; an inode with many extents takes several turns."""
@@ -84,3 +88,5 @@ class Reaper:
         if done.value:
             self._free.extend(n for n in batch if self._metadata.state.is_orphan(n))
             await trio.sleep(_REST * (trio.current_time() - began))
+            if self._courtesy.gives_way(_GIVEN_S):
+                await trio.sleep(_GIVEN_S)

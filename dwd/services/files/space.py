@@ -31,6 +31,7 @@ _FLUSH_COST = 3  # times what is pending: in the log, in the store's own log, an
 _FRESH_S = 0.1
 _PLENTY_BYTES = 16 * GIB  # with so much left, figures may be
 _FRESH_WITH_PLENTY_S = 1.0  # old: no disk takes that much meanwhile, and to measure six bricks costs milliseconds
+_ROOMY_BYTES = 2 * GIB  # some seconds of the quickest stream
 _PERIOD_S = 10.0  # between two measurements that nobody asked for
 
 
@@ -93,6 +94,11 @@ class SpaceKeeper:
     def total(self) -> int:
         """Bytes of file data that there are and that still fit, with what is being removed."""
         return max(self._settled_total, self._state.volume.used + self.room().available)
+
+    @property
+    def is_roomy(self) -> bool:
+        """Whether nobody will miss it if room is won back somewhat later."""
+        return min(self._left, self._metadata_free) >= _ROOMY_BYTES
 
     @property
     def _left(self) -> int:

@@ -34,6 +34,7 @@ from dwd.services.consensus.lead import deciding_term
 from dwd.services.metadata.early_words import EarlyWords
 from dwd.services.metadata.numbering import Numbering
 from dwd.services.metadata.routing import Asked, Router
+from dwd.services.timing.haste import Haste
 
 _STANDSTILL_NS_MAX = 60 * NS_PER_S  # of the time of commands, until this clock has come to that of the last one
 _NONE = RequestNumber(0)
@@ -55,6 +56,7 @@ class Metadata:
         self.state = state
         self.early = EarlyWords()
         self.syncs = consensus.syncs
+        self.haste = Haste()
         self.epoch = Epoch(0)
 
     def route(self, router: Router) -> None:

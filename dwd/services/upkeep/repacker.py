@@ -19,6 +19,7 @@ from dwd.namespace.repacking import Move, RepackPlan, planning_compaction, plann
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.services.timing.beats import next_beat
+from dwd.services.timing.haste import Courtesy
 from dwd.services.timing.leisure import Leisure
 
 _PERIOD_S = 1.0
@@ -46,6 +47,7 @@ class Repacker:
     def __init__(self, metadata: Metadata, segments: Segments) -> None:
         self._metadata = metadata
         self._segments = segments
+        self._courtesy = Courtesy(metadata.haste)
         self._position = SegmentId(0)
         self._inline_since = float("-inf")
         self.segments_written = 0
@@ -57,7 +59,8 @@ class Repacker:
             await next_beat(_PERIOD_S)
             try:
                 await self._inline()
-                await self._compact()
+                if not self._courtesy.gives_way(_PERIOD_S):
+                    await self._compact()
             except (NoSpace, BrickFault):
                 # Nothing was changed; what is to be done is found again by the next plan.
                 continue
@@ -82,6 +85,8 @@ class Repacker:
     async def _compact(self) -> None:
         planning = planning_compaction(self._metadata.state, self._position, self._segments.protection)
         plan, following = await _at_leisure(planning)
+        if not (plan.moves or following):
+            self._courtesy.caught_up()
         moved = 0
         with suppress(NoSpace):  # for the margin of these bytes, perhaps
             moved = await self.perform(plan) if plan.moves else 0

@@ -8,7 +8,7 @@ from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.segment import Extent
 from dwd.namespace.commands import FileData, Reap, Relocate, SetPolicy, StoreData, Unlink
-from dwd.namespace.repacking import RepackPlan
+from dwd.namespace.repacking import RepackPlan, planning_inline
 from dwd.namespace.state import State
 from tests.unit.namespace.compaction import plan_compaction, plan_inline
 from tests.unit.namespace.volume import MIRROR, NONE, RS, Volume
@@ -56,6 +56,16 @@ def test_inline_plan_is_bounded(volume: Volume) -> None:
     while (plan := plan_inline(volume.state, NONE)).moves:
         perform(volume, plan)
     assert volume.state.volume.inline_bytes == 0
+
+
+@pytest.mark.parametrize(("offset", "pauses"), [(1, 0), (4001, 7)])
+def test_inline_bytes_among_many_extents(volume: Volume, offset: int, pauses: int) -> None:
+    """They are looked for in pieces, and no further than to the last of them."""
+    number = volume.make(b"f").number
+    volume.do(StoreData(volume.segment(bytes(3000)), (FileData(number, tuple((2 * i, 1, i) for i in range(3000))),)))
+    volume.write(number, offset, b"x", inline=True)
+    assert len(list(planning_inline(volume.state, NONE))) == pauses
+    assert [move.offset for move in plan_inline(volume.state, NONE).moves] == [offset]
 
 
 def test_only_mostly_dead_segments(volume: Volume) -> None:

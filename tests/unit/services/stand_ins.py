@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 
+import trio
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal, SegmentLost
@@ -11,6 +12,7 @@ from dwd.model.segment import Segment
 from dwd.namespace.commands import Operation
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.services.metadata.routing import Asked
+from dwd.services.timing.haste import Haste
 from tests.unit.namespace.volume import Volume
 
 
@@ -20,6 +22,7 @@ class DirectMetadata:
     def __init__(self, volume: Volume) -> None:
         self._volume = volume
         self.state = volume.state
+        self.haste = Haste()
 
     def new_segment_id(self) -> SegmentId:
         """The number that the volume keeps the bytes under."""
@@ -91,3 +94,10 @@ class NoSyncs:
 
     def sync_gathered(self) -> None:
         """Nor to do."""
+
+
+async def keep_syncing(haste: Haste) -> None:
+    """A program that waits for one sync after the other, until cancelled."""
+    while True:
+        haste.note()
+        await trio.sleep(0.05)

@@ -10,6 +10,8 @@ from dwd.namespace.commands import Reap
 from dwd.namespace.outcomes import Done
 from dwd.services.files.reaping import Reaper
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.timing.haste import Haste
+from tests.unit.services.stand_ins import keep_syncing
 
 ONE, TWO = NodeId(1), NodeId(2)
 ORPHAN = InodeNumber(7)
@@ -21,6 +23,8 @@ class Orphans:
     def __init__(self) -> None:
         self.left = {ORPHAN, InodeNumber(8)}
         self.state = self
+        self.haste = Haste()
+        self.parts = 0  # that are still to go before any is finished
 
     def is_orphan(self, number: InodeNumber) -> bool:
         """Whether it is there and has no name."""
@@ -28,6 +32,9 @@ class Orphans:
 
     async def perform(self, operation: Reap) -> Done:
         """Reap."""
+        if self.parts:
+            self.parts -= 1
+            return Done(value=len(operation.numbers))
         self.left -= set(operation.numbers)
         return Done()
 
@@ -80,3 +87,21 @@ async def test_a_leader_begins_with_knowing_nothing(autojump_clock: trio.testing
         reaper.let_go(TWO, [ORPHAN])
         await trio.sleep(2)
         assert ORPHAN in orphans.left
+
+
+async def test_a_file_of_many_parts_gives_way_to_syncs_for_a_while(autojump_clock: trio.testing.MockClock) -> None:
+    """It goes slowly at first, then at once although the syncs go on; and so does the next."""
+    orphans = Orphans()
+    reaper = Reaper(cast("Metadata", orphans), lambda: {ONE})
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reaper.run)
+        nursery.start_soon(keep_syncing, orphans.haste)
+        await trio.sleep(1)
+        for number in sorted(orphans.left):
+            orphans.parts = 1000
+            reaper.let_go(ONE, [number])
+            await trio.sleep(10)
+            assert 900 < orphans.parts < 990
+            await trio.sleep(11)
+            assert number not in orphans.left
+        nursery.cancel_scope.cancel()

@@ -244,6 +244,19 @@ async def test_figures_are_younger_where_room_is_short(
     assert space._asked.is_set()
 
 
+@pytest.mark.parametrize(("bricks_free", "metadata_free", "is_roomy"), [(4, 4, True), (1, 4, False), (4, 1, False)])
+async def test_room_is_won_back_later_only_where_there_is_much(
+    bricks_free: int, metadata_free: int, is_roomy: bool, tmp_path: Path, disks: Disks
+) -> None:
+    """On the bricks, and for the metadata."""
+    bricks, _ = make(tmp_path, 2)
+    disks.free = {1: bricks_free * GIB, 2: bricks_free * GIB}
+    await bricks.measure()
+    metadata = BrickSpace(8 * GIB, metadata_free * GIB, 7)
+    space = SpaceKeeper(bricks, Protection(1, 1), cast("State", Files()), lambda: metadata, lambda: 0)
+    assert space.is_roomy == is_roomy
+
+
 async def test_a_brick_that_comes_back_counts_at_once(tmp_path: Path, disks: Disks) -> None:
     """Of the others one is full, so there was no room for two copies; and nobody has measured since."""
     disks.free.update({1: 0, 3: 4 * GIB})

@@ -9,12 +9,13 @@ from dwd.model.errors import SegmentLost
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.segment import Segment
 from dwd.namespace.commands import FileData, SetPolicy, StoreData
+from dwd.namespace.repacking import RepackPlan
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments
 from dwd.services.upkeep.repacker import Repacker
 from tests.unit.namespace.compaction import plan_compaction
 from tests.unit.namespace.volume import MIRROR, RS, Volume
-from tests.unit.services.stand_ins import DirectMetadata, MemorySegments
+from tests.unit.services.stand_ins import DirectMetadata, MemorySegments, keep_syncing
 
 
 def mostly_dead(volume: Volume, count: int) -> list[tuple[InodeNumber, SegmentId]]:
@@ -110,3 +111,37 @@ async def test_small_pieces_are_read_together(rotten: int, moved: int, reads: in
     assert (await repacker.perform(plan), segments.reads) == (moved, reads)
     assert volume.read(number) == before
     volume.check()
+
+
+async def test_compaction_gives_way_to_syncs_for_a_while(autojump_clock: trio.testing.MockClock) -> None:
+    """Then it is done although they go on, and what dies later gives way again."""
+    volume = Volume()
+    metadata, segments = DirectMetadata(volume), MemorySegments(volume, MIRROR)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(Repacker(cast("Metadata", metadata), cast("Segments", segments)).run)
+        nursery.start_soon(keep_syncing, metadata.haste)
+        for name in (b"first", b"second"):
+            segment = volume.segment(bytes(100))
+            volume.do(StoreData(segment, (FileData(volume.make(name).number, ((0, 10, 0),)),)))
+            await trio.sleep(15)
+            assert volume.state.find_segment(segment.id) is not None
+            await trio.sleep(9)
+            assert volume.state.find_segment(segment.id) is None
+        nursery.cancel_scope.cancel()
+
+
+async def test_inline_bytes_that_keep_coming_make_no_tiny_segments(autojump_clock: trio.testing.MockClock) -> None:
+    """What comes while a segment is written waits for the next time."""
+    volume = Volume()
+    number = volume.make(b"log").number
+    volume.write(number, 0, b"first", inline=True)
+    metadata, segments = DirectMetadata(volume), MemorySegments(volume, MIRROR)
+
+    class Followed(Repacker):
+        async def perform(self, plan: RepackPlan) -> int:
+            moved = await super().perform(plan)
+            volume.write(number, 10 * self.segments_written, b"more", inline=True)
+            return moved
+
+    await run_for(Followed(cast("Metadata", metadata), cast("Segments", segments)), 10)
+    assert len(segments.wanted) == 1
