@@ -68,6 +68,7 @@ class MountConnection:
         self._in_turn = False  # the reading task is handling frames, and will send what they bring
         self._changes = False  # this turn has brought something for the log
         self._submitted = False  # and that is not applied yet
+        self._is_awaited = False  # and somebody waits until it is durable
         self._foreseen = Foreseen()
         self._barred = Barred(services, is_full=self._hand.is_full, is_over=lambda: self._nursery is None)
         self._stale: dict[ReadLevel, list[_Query]] = {}  # queries of this turn that the state is too old for
@@ -148,9 +149,12 @@ class MountConnection:
         """Log, answer, and wait until more may be taken in hand."""
         metadata = self._services.metadata
         self._ask_for_stale()
-        metadata.pump()
+        if self._is_awaited:
+            metadata.syncs.sync_beside(metadata.pump)
+        else:
+            metadata.pump()
         metadata.syncs.sync_gathered()
-        self._submitted = False
+        self._submitted = self._is_awaited = False
         self._in_turn = False
         self._flush()
         await self._hand.until_room()
@@ -372,6 +376,7 @@ class MountConnection:
         is_sent = forwarding.is_sent(StoreData(None, request.files))
         if not (is_sent or frame.payload_length):
             writer.store_inline(mount.session, request, done)
+            self._is_awaited |= request.durable
             return
 
         async def store() -> None:

@@ -250,6 +250,8 @@ class Consensus(GroupView):
             messages = self._send_early(messages)
         self._write(ready)
         if not ready.must_sync:
+            if ready.entries:
+                self._durability.appended()
             self._finish(ready, messages)
             return
         if self.standing.alone:

@@ -44,6 +44,9 @@ class GatheredSyncs(Protocol):
     def sync_gathered(self) -> None:
         """One for all who wait. A quick disk is waited for, so that they are told at once."""
 
+    def sync_beside(self, pump: Callable[[], None]) -> None:
+        """Call `pump`, which logs what somebody will want durable: a quick disk syncs it while it is applied."""
+
 
 class _Patience:
     """A loop that waits for a thread, but not for ever: both agree on whether it was in time."""
@@ -96,6 +99,9 @@ class Durability:
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # by record, in order
         self._syncing = 0
         self._gathers = False
+        self._is_expected = False  # that what is appended next is to be synced
+        self._beside: _Patience | None = None  # of the sync that was begun for it
+        self._applied_at = 0.0  # until then the loop had other things to do than to wait for that one
         self._usual_sync_s = _QUICK_S  # of late
         self._awaited_since: float | None = None  # a sync that consensus waits for
         self._sync_ended = trio.Event()  # replaced at each sync
@@ -138,6 +144,32 @@ class Durability:
         self._gathers = False
         if self._waiting and not self._syncing and (result := self._sync_patiently(_nothing)) is not None:
             self._synced(result, _nothing)
+
+    def sync_beside(self, pump: Callable[[], None]) -> None:
+        """As GatheredSyncs."""
+        self._is_expected = True
+        try:
+            pump()
+        finally:  # a sync that nobody takes note of would count as under way for ever
+            beside, self._beside, self._is_expected = self._beside, None, False
+            if beside is not None:
+                self._applied_at = perf_counter()
+                if (result := beside.wait()) is not None:
+                    self._synced(result, _nothing)
+
+    def appended(self) -> None:
+        """Entries are in the log that count without a sync, and are about to be applied."""
+        if not self._is_expected or self._syncing or not self.is_quick:
+            return
+        begun = threading.Lock()
+        begun.acquire()
+
+        def sync() -> None:
+            begun.release()
+            self._timed_sync()
+
+        self._beside = self._begin_sync(sync, _nothing)
+        begun.acquire(timeout=_QUICK_S)  # else the thread would not get the interpreter's lock until all is applied
 
     def _sync_soon(self) -> None:
         """Begin a sync in a thread, unless one is under way: its end begins the next."""
@@ -194,6 +226,10 @@ class Durability:
         if not self.is_quick:
             self.sync(late)
             return None
+        return self._begin_sync(self._timed_sync, late).wait()
+
+    def _begin_sync(self, sync: Callable[[], None], late: Callable[[], None]) -> _Patience:
+        """In a thread. Who calls this must wait for it."""
         self._syncing += 1
         token = trio.lowlevel.current_trio_token()
         patience = _Patience()
@@ -202,8 +238,8 @@ class Durability:
             if not patience.meet(result):
                 token.run_sync_soon(self._synced, result, late)
 
-        trio.lowlevel.start_thread_soon(self._timed_sync, deliver)
-        return patience.wait()
+        trio.lowlevel.start_thread_soon(sync, deliver)
+        return patience
 
     def _sync_log(self) -> None:
         """In a worker thread. How long the log is counts when that is durable: a crash between may leave it shorter."""
@@ -215,9 +251,9 @@ class Durability:
     def _timed_sync(self) -> None:
         begun = perf_counter()
         self._sync_log()
-        took = perf_counter() - begun
-        self.sync_times.add(took)
-        self._usual_sync_s += (took - self._usual_sync_s) / _SLOWED
+        ended = perf_counter()
+        self.sync_times.add(ended - begun)
+        self._usual_sync_s += (ended - max(begun, self._applied_at) - self._usual_sync_s) / _SLOWED
 
     async def sync_now(self) -> None:
         """Return when all that is in the log is durable."""

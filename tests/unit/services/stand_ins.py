@@ -92,6 +92,10 @@ class NoSyncs:
     def gather(self) -> None:
         """Nothing to put off."""
 
+    def sync_beside(self, pump: Callable[[], None]) -> None:
+        """Only that."""
+        pump()
+
     def sync_gathered(self) -> None:
         """Nor to do."""
 

@@ -199,3 +199,54 @@ async def test_a_sync_that_was_waited_for_and_failed_ends_the_node(
     with trio.fail_after(30), pytest.RaisesGroup(WalFault, flatten_subgroups=True):
         await consensus.run()
     assert not durable.is_set()
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_what_will_be_waited_for_is_synced_while_it_is_applied(
+    consensus: Consensus, wal: FileWal, monkeypatch: pytest.MonkeyPatch, hangs: bool
+) -> None:
+    """By one sync; nobody is told before its end, and the loop does not wait for a disk that hangs."""
+    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 60.0)
+    monkeypatch.setattr("dwd.services.consensus.durability._PATIENCE_S", 0.002 if hangs else 60.0)
+    asked, works, sync, durable = threading.Event(), threading.Event(), wal.sync, trio.Event()
+    before = consensus.statistics().syncs
+
+    def slow_sync() -> None:
+        asked.set()
+        works.wait(30)
+        sync()
+
+    def applied(_: Outcome) -> None:
+        assert asked.wait(5)
+        consensus.when_durable(durable.set)
+        assert not durable.is_set()
+        if not hangs:
+            works.set()
+
+    monkeypatch.setattr(wal, "sync", slow_sync)
+    consensus.syncs.gather()
+    consensus.submit(Command(2, OpenEpoch()), applied)
+    consensus.syncs.sync_beside(consensus.pump)
+    consensus.syncs.sync_gathered()
+    assert durable.is_set() != hangs
+    works.set()
+    with trio.fail_after(30):
+        await durable.wait()
+    assert (consensus.is_durable, consensus.statistics().syncs - before) == (True, 1)
+
+
+async def test_a_failure_beside_a_sync_leaves_none_under_way(
+    consensus: Consensus, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else the process would wait for its end, and never end itself."""
+
+    def applied(_: Outcome) -> None:
+        raise WalFault("no")
+
+    monkeypatch.setattr("dwd.services.consensus.durability._QUICK_S", 60.0)
+    monkeypatch.setattr("dwd.services.consensus.durability._PATIENCE_S", 60.0)
+    before = consensus.statistics().syncs
+    consensus.submit(Command(2, OpenEpoch()), applied)
+    with pytest.raises(WalFault):
+        consensus.syncs.sync_beside(consensus.pump)
+    assert consensus.statistics().syncs == before + 1
