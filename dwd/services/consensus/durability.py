@@ -31,7 +31,7 @@ _BEHIND_BYTES = 64 * MIB
 _QUICK_S = 0.0005  # to be told by a thread takes some 0.2 ms longer than to wait for it: so quick a disk is waited for
 _PATIENCE_S = 0.002  # with a disk that was quick until now
 _HANG_S = 3.0  # some election time-outs: so long one is worth waiting for, rather than that another node leads
-_SLOWED = 8  # syncs, of which one that is slow is remembered
+_SLOWED = 8  # syncs, over which their times are averaged
 _SYNC_S = 1.0  # what nobody fsynced survives a power cut after this long
 
 
@@ -253,7 +253,9 @@ class Durability:
         self._sync_log()
         ended = perf_counter()
         self.sync_times.add(ended - begun)
-        self._usual_sync_s += (ended - max(begun, self._applied_at) - self._usual_sync_s) / _SLOWED
+        # A quick disk takes 20 ms now and then, as beside a flush: that must not outweigh the next twenty syncs.
+        waited = min(ended - max(begun, self._applied_at), 2 * _QUICK_S)
+        self._usual_sync_s += (waited - self._usual_sync_s) / _SLOWED
 
     async def sync_now(self) -> None:
         """Return when all that is in the log is durable."""

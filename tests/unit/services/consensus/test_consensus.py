@@ -250,3 +250,20 @@ async def test_a_failure_beside_a_sync_leaves_none_under_way(
     with pytest.raises(WalFault):
         consensus.syncs.sync_beside(consensus.pump)
     assert consensus.statistics().syncs == before + 1
+
+
+def test_a_disk_is_slow_after_some_slow_syncs_and_not_after_one(
+    consensus: Consensus, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However long that one took."""
+    clock: list[float] = []
+    monkeypatch.setattr("dwd.services.consensus.durability.perf_counter", lambda: clock.pop(0))
+
+    def is_quick_after(*seconds: float) -> bool:
+        for took in seconds:
+            clock.extend((1.0, 1.0 + took))
+            consensus._durability.sync_here()
+        return consensus._durability.is_quick
+
+    assert is_quick_after(*[0.0002] * 20, 0.05)
+    assert not is_quick_after(*[0.002] * 4)
