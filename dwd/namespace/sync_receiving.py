@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 import attrs
 from msgspec.structs import replace
 
-from dwd.model.errors import BadRequest
+from dwd.model.errors import BadRequest, RegionRefused
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
@@ -27,7 +27,7 @@ from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
-from dwd.namespace.taking_over import whole
+from dwd.namespace.taking_over import given_up, whole
 
 _ROWS_MAX: Final = 1024  # of ours, looked at before one question
 _LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
@@ -95,9 +95,18 @@ Step: TypeAlias = (
 Answer: TypeAlias = Portion | StoreData | None
 
 
-def opening(region: RegionId, begun: Begun) -> Transfer:
-    """The first command of a sync. It may be logged twice."""
-    return Transfer(region, begun.upto, realms=begun.realms, seen=begun.seen)
+def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
+    """The first command of a sync. It may be logged twice.
+
+    Raises RegionRefused: it would make us the home of a realm whose files we have no more.
+    """
+    if lost := given_up(state, begun.realms):
+        raise RegionRefused(
+            f"it takes this region for the home of realm {lost[0].id}, which was given up here when two regions were "
+            "promoted at once: say `dwd region promote --path` of that directory there (`dwd geo ls` names it)"
+        )
+    # One that was dissolved there is so for a home that may have lost: ours goes when we hear of one that counts.
+    return Transfer(region, begun.upto, realms=tuple(op for op in begun.realms if op.root), seen=begun.seen)
 
 
 def catch_up(
@@ -115,15 +124,14 @@ class _CatchUp:
         self._doubts = Doubts(doubts.rows | found.rows, doubts.content | found.content, doubts.is_partial)
         self._footing = None if differing is None or doubts.is_partial else differing.footing
         self._differing = [] if differing is None else sorted(differing.numbers | doubts.rows)
-        self._opening = opening(region, begun)
+        self._begun = begun
         self._state = state
         self._region = region
         self._upto = begun.upto
-        self._told = begun.realms
         self._gone: list[InodeNumber] = []
 
     def steps(self) -> Generator[Step, Answer, None]:
-        yield self._opening
+        yield opening(self._state, self._region, self._begun)
         if merging.has_merging(self._state) and self._region not in merging.copied_from(self._state):
             yield Merge(self._upto)
         place: Place = (ROOT, 0)
@@ -133,7 +141,7 @@ class _CatchUp:
         while place[0] < EVERY_INODE:
             place = yield from self._name_some(place)
         yield from self._remove()
-        yield replace(self._opening, through=EVERY_INODE)
+        yield replace(opening(self._state, self._region, self._begun), through=EVERY_INODE)
 
     # Inodes and bytes
 
@@ -169,7 +177,7 @@ class _CatchUp:
     def _realms(self) -> set[RealmId]:
         """Those that it is the home of, by its own word and as far as we know; and what was dissolved in them."""
         known = region_rows.realms(self._state)
-        told = {op.id for op in self._told if op.home == self._region}
+        told = {op.id for op in self._begun.realms if op.home == self._region}
         its = (realm for realm in known.values() if realm.home == self._region)
         ours = {realm.id for realm in its if region_rows.is_copied(self._state, realm)} & told
         return {realm.id for realm in known.values() if whole(self._state, realm) in ours}

@@ -79,6 +79,22 @@ def _is_stray(state: State, op: PutRealm, told: dict[RealmId, PutRealm]) -> bool
     return True
 
 
+def given_up(state: State, told: tuple[PutRealm, ...]) -> list[PutRealm]:
+    """Realms that are said to be ours, which we dissolved for another new home than the one that is told now.
+
+    That one's rows may have taken the place of theirs. So we cannot be their home again: who has them takes them over.
+    """
+    by_id = {op.id: op for op in told}
+
+    def is_given_up(op: PutRealm) -> bool:
+        known, above = region_rows.realms(state).get(op.id), by_id.get(op.above)
+        if known is None or known.root or above is None or _is_stray(state, op, by_id):
+            return False
+        return (known.epoch, known.home) != (above.epoch, above.home)
+
+    return [op for op in told if op.root and op.home == state.volume.region and is_given_up(op)]
+
+
 def _learn(state: State, origin: RegionId, index: LogIndex, op: PutRealm) -> None:
     root = state.find_inode(op.root)
     if root is not None:

@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from msgspec.structs import replace
 
+from dwd.model.errors import RegionRefused
 from dwd.model.ids import InodeNumber, LogIndex, SessionId
-from dwd.namespace import comparing, merkle, outbox, region_rows, strays, sync_sending, taking_over
+from dwd.namespace import merkle, outbox, region_rows, strays, sync_sending, taking_over
 from dwd.namespace.commands import (
     Command,
     FileData,
@@ -50,7 +51,6 @@ class Regions(RuleBasedStateMachine):
         one.make(b"old")
         one.make(b"d", DIRECTORY)
         self.sites = [one]
-        self.is_revived = False  # see test_a_realm_that_comes_back_to_its_home()
         for name in ("two", "three"):
             site = enter(name, self.sites)
             self.sites.append(site)
@@ -197,10 +197,18 @@ class Regions(RuleBasedStateMachine):
         assert found is None or not found[1].doubts.rows
         meanwhile()
         going = catch_up(two.state, one.region, sync_sending.begin(one.state), None, found[0] if found else None)
-        dissolved = {realm.id for realm in region_rows.realms(two.state).values() if not realm.root}
-        is_over = drive(going, one, two, steps)
-        self.is_revived |= not dissolved.isdisjoint(comparing.realms_of(two.state, two.region))
-        return is_over
+        try:
+            return drive(going, one, two, steps)
+        except RegionRefused:
+            self.do_as_it_says(one, two)
+            return False
+
+    def do_as_it_says(self, one: Site, two: Site) -> None:
+        """A sync is refused for realms that were given up: they are taken over there, if that can be now."""
+        lost = taking_over.given_up(two.state, sync_sending.begin(one.state).realms)
+        assert lost
+        for realm in lost:
+            self.change(self.sites.index(one), replace(realm, home=one.region, epoch=realm.epoch + 1))
 
     # Who is the home of what
 
@@ -267,18 +275,14 @@ class Regions(RuleBasedStateMachine):
                 record = region_rows.find_region(two.state, one.region)
                 assert record is not None
                 if record.torn or not outbox.reaches_back(one.state, record.applied):
-                    assert self.whole(one, two, 1 << 30)
+                    self.whole(one, two, 1 << 30)
                 else:
                     ship(one, two)
 
     def teardown(self) -> None:
         """In the end all is the same everywhere."""
         self.settle()
-        if not self.is_revived:
-            self.check_same()
-
-    def check_same(self) -> None:
-        """And whole."""
+        assert not any(region.torn for site in self.sites for region in region_rows.regions(site.state))
         first, *others = self.sites
         for site in others:
             assert site.view() == first.view()
@@ -309,6 +313,10 @@ _FOUND: Final[list[list[tuple[str, dict[str, int]]]]] = [
         *(("promote", {"site": 1}), ("make", {"site": 0})),
         *(("sync", {"origin": 1, "site": 0, "steps": 2}), ("sync", {"origin": 0, "site": 2})),
     ],
+    [
+        *(("promote", {"site": 1}), ("realm", {"site": 0, "node": 11}), ("sync", {"origin": 0, "site": 2})),
+        *(("ship", {"origin": 1, "site": 0}), ("promote", {"site": 2}), ("sync", {"origin": 0, "site": 2})),
+    ],
 ]
 _ELSE: Final[dict[str, dict[str, object]]] = {
     "promote": {"which": 0},
@@ -331,11 +339,10 @@ def test_what_was_found(steps: list[tuple[str, dict[str, int]]]) -> None:
     regions.teardown()
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="not mended, as the README says")
 def test_a_realm_that_comes_back_to_its_home() -> None:
     """Two take the root over at once. For the loser a realm was dissolved at its home; the winner knows it still.
 
-    Its home has it again, with the loser's changes, and the feed brings those to nobody else.
+    Its home would have it again, with the loser's changes, and the feed would bring those to nobody else.
     """
     regions = Regions()
     regions.promote(1, 0)
@@ -344,8 +351,9 @@ def test_a_realm_that_comes_back_to_its_home() -> None:
     regions.promote(2, 0)
     regions.other(1, 0, b"b", 53, "xattr")
     regions.sync(1, 0, 99, descends=False)
-    regions.settle()
-    regions.check_same()
+    with pytest.raises(RegionRefused, match="promoted at once"):
+        sync(regions.sites[2], regions.sites[0])
+    regions.teardown()
 
 
 TestRegions = Regions.TestCase

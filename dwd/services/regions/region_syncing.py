@@ -120,7 +120,7 @@ class RegionSyncer:
         self._progress.descents += 1
         record = region_rows.find_region(self._metadata.state, self._way.region)
         if record is not None and record.torn:  # rows of a sync that was cancelled are not to come behind our snapshot
-            await self._log(opening(self._way.region, begun.begun))
+            await self._log(opening(self._metadata.state, self._way.region, begun.begun))
         return await self._descend(self._way, begun)
 
     def _hindrance(self) -> str:
