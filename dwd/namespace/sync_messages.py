@@ -26,6 +26,7 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
     seen: Seen = ()  # what we have of other regions
     tree: int = 0  # merkle.VERSION of its tree; 0: who tells it is older, and lists every inode whatever is wanted
     lasts: tuple[InodeNumber, ...] = ()  # the highest inode of those that each region has made
+    doubted: tuple[RealmId, ...] = ()  # of the realms: the new home of one above them may not know them
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):

@@ -27,7 +27,7 @@ from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
-from dwd.namespace.taking_over import given_up, whole
+from dwd.namespace.taking_over import abandoned, given_up, whole
 
 _ROWS_MAX: Final = 1024  # of ours, looked at before one question
 _LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
@@ -100,13 +100,19 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
 
     Raises RegionRefused: it would make us the home of a realm whose files we have no more.
     """
-    if lost := given_up(state, begun.realms):
+    here = {one.id for one in region_rows.realms(state).values() if one.root}
+    realms = tuple(op for op in begun.realms if op.id in here or op.id not in begun.doubted)
+    if lost := given_up(state, realms):
         raise RegionRefused(
             f"it takes this region for the home of realm {lost[0].id}, which was given up here when two regions were "
             "promoted at once: say `dwd region promote --path` of that directory there (`dwd geo ls` names it)"
         )
-    # One that was dissolved there is so for a home that may have lost: ours goes when we hear of one that counts.
-    return Transfer(region, begun.upto, realms=tuple(op for op in begun.realms if op.root), seen=begun.seen)
+    if left := abandoned(state, region, realms):
+        raise RegionRefused(
+            f"it has given realm {left[0].id} up for a region that was promoted without knowing it. This ends when that "
+            "one is heard of; if another has won, say `dwd region promote --path` of that directory there"
+        )
+    return Transfer(region, begun.upto, realms=realms, seen=begun.seen)
 
 
 def catch_up(

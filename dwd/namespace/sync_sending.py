@@ -31,7 +31,8 @@ Laid: TypeAlias = Mapping[tuple[InodeNumber, int, int], Sequence[tuple[int, Exte
 def begin(state: State) -> Begun:
     """What the other is told first."""
     realms = tuple(map(shown, region_rows.realms(state).values()))
-    return Begun(state.volume.changed, realms, taking_over.seen(state), merkle.VERSION, merkle.lasts(state))
+    tree = merkle.VERSION, merkle.lasts(state)
+    return Begun(state.volume.changed, realms, taking_over.seen(state), *tree, taking_over.doubted(state))
 
 
 def answer(state: State, wanted: Wanted) -> Portion:

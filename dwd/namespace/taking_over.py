@@ -6,16 +6,19 @@ new one, by a whole sync of what it lacks: the old home may be gone. Whoever has
 place. So a realm is never a mixture of two.
 """
 
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, RealmId, RegionId, Seen
+from dwd.model.region import ROOT_REALM, RealmId, RegionId, Seen, realm_maker
 from dwd.namespace import outbox, region_rows
 from dwd.namespace.realms import goes_on, inhabitants, recorded, settle, with_settings
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm
-from dwd.namespace.sessions import forget_undone
+from dwd.namespace.sessions import WITH_AWAITED_SYNCS, all_nodes_are, forget_undone
 from dwd.namespace.state import State
 
 _LOOKED_AT_MAX = 4096  # rows of our outbox; if there are more, some of them will be of the realm
@@ -41,10 +44,34 @@ def hear(state: State, index: LogIndex, op: PutRealm) -> bool:
 def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRealm, ...]) -> None:
     """What a region knows of all realms when its whole state comes: nothing has to come before that."""
     merged = {one.id for one in region_rows.realms(state).values() if one.merges}
-    _hear_all(state, origin, index, told)
+    if told and _dissolves_as_told(state):
+        _hear_all(state, origin, index, tuple(op for op in told if op.root))  # others may be so for a home that lost
+        _dissolve_unknown(state, origin, told)
+    else:
+        _hear_all(state, origin, index, told)
     for one in region_rows.realms(state).values():
         if one.merges and one.id not in merged:
             copy_all(state, one.home)  # we lack what it was when it became active-active
+
+
+def _dissolves_as_told(state: State) -> bool:
+    """An older node takes every realm for a stray that it has heard of since it parted, and would write other rows."""
+    return all_nodes_are(state, WITH_AWAITED_SYNCS)
+
+
+def _dissolve_unknown(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> None:
+    """Only a new home can say which realms in its own it knows: we may have heard of one long after it was made."""
+    by_id = {op.id: op for op in told}
+
+    def is_known(one: RealmRecord) -> bool:
+        op = by_id.get(one.id)
+        return realm_maker(one.id) == origin if op is None else bool(op.root)  # it may be later than the snapshot
+
+    for realm in list(region_rows.realms(state).values()):
+        op = by_id.get(realm.id)
+        is_its = op is not None and (op.epoch, op.home) == (realm.epoch, realm.home) and realm.home == origin
+        if is_its and realm.root and realm.stray is not None:
+            _dissolve(state, realm, is_known)
 
 
 def _hear_all(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRealm, ...]) -> None:
@@ -79,6 +106,16 @@ def _is_stray(state: State, op: PutRealm, told: dict[RealmId, PutRealm]) -> bool
     return True
 
 
+def doubted(state: State) -> tuple[RealmId, ...]:
+    """Realms that the whole sync of a new home may dissolve yet: nobody is to learn of them from us."""
+
+    def is_doubted(realm: RealmRecord) -> bool:
+        way = pairwise((realm, *_above(state, realm)))
+        return any(above.stray is not None and one.made > above.stray for one, above in way)
+
+    return tuple(one.id for one in region_rows.realms(state).values() if one.root and is_doubted(one))
+
+
 def given_up(state: State, told: tuple[PutRealm, ...]) -> list[PutRealm]:
     """Realms that are said to be ours, which we dissolved for another new home than the one that is told now.
 
@@ -95,13 +132,42 @@ def given_up(state: State, told: tuple[PutRealm, ...]) -> list[PutRealm]:
     return [op for op in told if op.root and op.home == state.volume.region and is_given_up(op)]
 
 
+def abandoned(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> list[RealmRecord]:
+    """Realms that we have from a region that has dissolved them: its whole sync would pass their changes by.
+
+    Until the home above them has said whether it knows them, ours stay a moment, which can be taken over. There is
+    nothing to wait for if that home is the one that tells.
+    """
+    known, gone = region_rows.realms(state), {op.id for op in told if not op.root}
+    its_own = {op.id for op in told if op.root and op.home == origin}
+
+    def is_open(realm: RealmRecord) -> bool:
+        above = next((one for one in _above(state, realm) if one.id not in gone), known[ROOT_REALM])
+        return above.id not in its_own
+
+    return [one for one in known.values() if one.root and one.home == origin and one.id in gone and is_open(one)]
+
+
+def _above(state: State, realm: RealmRecord) -> Iterator[RealmRecord]:
+    """Those that it lies in, from the nearest on."""
+    known = region_rows.realms(state)
+    for _ in known:
+        if realm.id == ROOT_REALM or realm.above not in known:
+            return
+        realm = known[realm.above]
+        yield realm
+
+
 def _learn(state: State, origin: RegionId, index: LogIndex, op: PutRealm) -> None:
+    known = region_rows.realms(state)
+    # Then we may have passed its changes by, as those of a region that was not their home for us.
+    was_refused = op.id in known or (op.above in known and known[op.above].stray is not None)
     root = state.find_inode(op.root)
     if root is not None:
         state.change(root, realm=op.id)
     reached = index if op.home == origin else LogIndex(0)
     region_rows.put_realm(state, replace(recorded(state, op), reached=reached))
-    if op.home not in {origin, state.volume.region}:
+    if op.home != state.volume.region and (op.home != origin or (was_refused and _dissolves_as_told(state))):
         tear(state, op.home, ())
 
 
@@ -143,7 +209,8 @@ def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, bas
         return True
     if ours:
         forget_undone(state, realm.id, stray)
-    _dissolve(state, realm, stray)
+    if ours or not _dissolves_as_told(state):
+        _dissolve(state, realm, lambda one: one.made <= stray)
     tear(state, op.home, basis if known.home == op.former and not is_mixture else ())
     return False
 
@@ -155,17 +222,17 @@ def _forget_copied(state: State, home: RegionId) -> None:
         region_rows.put_region(state, replace(known, changed=state.index, copied=()))
 
 
-def _dissolve(state: State, realm: RealmRecord, stray: LogIndex) -> None:
+def _dissolve(state: State, realm: RealmRecord, stays: Callable[[RealmRecord], bool]) -> None:
     """What was made a realm in there since is as stray as all else: the new home knows it as part of its own."""
     for one in list(region_rows.realms(state).values()):
         if one.above != realm.id or one.id == realm.id or not one.root:
             continue
-        if one.made <= stray:
+        if stays(one):
             region_rows.put_realm(state, replace(one, changed=state.index, above=whole(state, realm)))
             continue
         gone = replace(realm, id=one.id, root=InodeNumber(0), closed=True, above=realm.id, made=one.made)
         region_rows.put_realm(state, gone)
-        _dissolve(state, gone, stray)
+        _dissolve(state, gone, stays)
 
 
 def whole(state: State, realm: RealmRecord) -> RealmId:

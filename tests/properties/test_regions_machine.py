@@ -200,15 +200,7 @@ class Regions(RuleBasedStateMachine):
         try:
             return drive(going, one, two, steps)
         except RegionRefused:
-            self.do_as_it_says(one, two)
             return False
-
-    def do_as_it_says(self, one: Site, two: Site) -> None:
-        """A sync is refused for realms that were given up: they are taken over there, if that can be now."""
-        lost = taking_over.given_up(two.state, sync_sending.begin(one.state).realms)
-        assert lost
-        for realm in lost:
-            self.change(self.sites.index(one), replace(realm, home=one.region, epoch=realm.epoch + 1))
 
     # Who is the home of what
 
@@ -216,7 +208,7 @@ class Regions(RuleBasedStateMachine):
     def promote(self, site: int, which: int) -> None:
         """Take a realm over, as it is here."""
         here = self.sites[site]
-        realms = list(region_rows.realms(here.state).values())
+        realms = [one for one in region_rows.realms(here.state).values() if one.root]
         realm = realms[which % len(realms)]
         self.change(site, replace(shown(realm), home=here.region, epoch=realm.epoch + (realm.home != here.region)))
 
@@ -268,9 +260,19 @@ class Regions(RuleBasedStateMachine):
             if not any(region.torn for region in region_rows.regions(site.state)):
                 site.check()
 
+    def do_as_refusals_say(self) -> None:
+        """A realm that its home has given up is taken over where it is a moment."""
+        for one, two in permutations(self.sites, 2):
+            for realm in [its for its in region_rows.realms(one.state).values() if its.root and its.home == two.region]:
+                there = region_rows.realms(two.state).get(realm.id)
+                if there is not None and not there.root:
+                    one.outcome(replace(shown(realm), home=one.region, epoch=realm.epoch + 1))
+
     def settle(self) -> None:
         """Everything is brought everywhere."""
-        for _ in range(12):
+        for turn in range(12):
+            if turn >= 3:
+                self.do_as_refusals_say()
             for one, two in permutations(self.sites, 2):
                 record = region_rows.find_region(two.state, one.region)
                 assert record is not None

@@ -1,0 +1,105 @@
+"""The machine of three regions, where little happens but that realms are made, and taken over by several at once.
+
+DWFS_HISTORIES says how many are drawn. docs/TESTING.md names those of the long form that fail.
+"""
+
+import os
+import random
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+import pytest
+
+from tests.properties.test_regions_machine import Regions
+from tests.unit.namespace.volume import DIRECTORY, FILE
+
+Step: TypeAlias = tuple[str, tuple[object, ...]]  # a rule, and its arguments
+
+_HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "200"))
+_STEPS: Final = 34
+_WHOLE: Final = 99  # steps of a sync: more than it has
+
+
+def _drawn(chance: random.Random) -> Step:
+    def site() -> int:
+        return chance.randrange(3)
+
+    def node() -> int:
+        return chance.randrange(100)
+
+    name = chance.choice([b"a", b"b", b"c"])
+    steps: list[Callable[[], Step]] = [
+        lambda: ("promote", (site(), chance.choice([0, node()]))),
+        lambda: ("realm", (chance.choice([0, site()]), node(), False)),
+        lambda: ("ship", (site(), site(), chance.randint(1, 6), False)),
+        lambda: (
+            "sync",
+            (site(), site(), chance.choice([_WHOLE, _WHOLE, chance.randrange(12)]), chance.random() < 0.8),
+        ),
+        lambda: ("make", (site(), node(), name, chance.choice([FILE, FILE, DIRECTORY]))),
+        lambda: ("other", (site(), node(), name, node(), chance.choice(["xattr", "unlink", "rmdir", "link"]))),
+        lambda: ("write", (site(), node(), chance.randrange(4), b"%d" % node(), True)),
+        lambda: ("forget", (site(), chance.randrange(3))),
+    ]
+    return chance.choices(steps, (2, 2, 2, 2, 2, 2, 2, 1))[0]()
+
+
+def _live(steps: list[Step]) -> None:
+    regions = Regions()
+    for rule, arguments in steps:
+        getattr(regions, rule)(*arguments)
+    regions.teardown()
+
+
+def test_all_come_to_the_same() -> None:
+    """Every history is lived through, whether or not one before it has failed."""
+    failed: list[int] = []
+    for seed in range(_HISTORIES):
+        chance = random.Random(seed)
+        try:
+            _live([_drawn(chance) for _ in range(_STEPS)])
+        except AssertionError:
+            failed.append(seed)
+    assert not failed
+
+
+def _make_realm(node: int) -> Step:
+    return "realm", (0, node, False)
+
+
+def _sync(origin: int, site: int) -> Step:
+    return "sync", (origin, site, _WHOLE, True)
+
+
+def _ship(origin: int, site: int, rows: int = 5) -> Step:
+    return "ship", (origin, site, rows, False)
+
+
+def _promote(site: int, realm: int = 0) -> Step:
+    return "promote", (site, realm)
+
+
+_FOUND: Final[dict[str, list[Step]]] = {
+    "a realm that was heard of by a sync was dissolved, though the new home above it knew it": [
+        *(_make_realm(23), _ship(0, 2), _sync(0, 1), _promote(1, 1), _promote(2), ("make", (0, 81, b"a", FILE))),
+    ],
+    "a realm that was about to be dissolved was told to its maker, who had it again": [
+        *(_make_realm(43), _promote(1), _sync(1, 0), ("sync", (2, 0, 4, True))),
+    ],
+    "the sync of a home that had dissolved a realm passed its changes by": [
+        *(_make_realm(17), _ship(0, 2), _promote(2), _ship(2, 1, 1), ("make", (0, 25, b"b", FILE)), _promote(1)),
+    ],
+    "a realm in a realm, both dissolved, held up the sync of the home above them": [
+        *(_make_realm(29), ("make", (0, 41, b"c", DIRECTORY)), _make_realm(5), _promote(2), _sync(2, 0), _promote(0)),
+    ],
+    "the files of a realm whose making had been passed over did not come": [
+        *(("make", (0, 5, b"c", FILE)), _make_realm(11), _promote(1), _ship(0, 2), _sync(0, 1), _promote(2)),
+        *(_sync(2, 0), _sync(0, 1), _sync(0, 1)),
+    ],
+}
+
+
+@pytest.mark.parametrize("steps", _FOUND.values(), ids=list(_FOUND))
+def test_what_was_found(steps: list[Step]) -> None:
+    """In as few steps as show it."""
+    _live(steps)
