@@ -14,7 +14,7 @@ from dwd.adapters.sqlite_file import SqliteFile
 from dwd.model import errors
 from dwd.model.ids import VolumeId
 from dwd.model.units import KIB, MIB
-from dwd.namespace import merge_rows, outbox, records, witnessing
+from dwd.namespace import awaited_segments, merge_rows, outbox, records, witnessing
 from dwd.wire.mount_figures import MountFigures, OperationTimes
 from dwfs import foreground, slowness
 from dwfs.activity import activity_between, lines_of
@@ -117,7 +117,7 @@ def tables(seeds: tuple[bytes, ...]) -> list[Decoder]:
             f"records.{name}", one.decode, NATURAL, (*seeds, *_example(module, name)), (f"{module.__name__}.{name}",),
             VALUES,
         )
-        for module in (records, outbox, merge_rows, witnessing)
+        for module in (records, outbox, merge_rows, witnessing, awaited_segments)
         for name, one in sorted(vars(module).items())
         if isinstance(one, records.Format)
     ]  # fmt: skip
