@@ -4,6 +4,7 @@ import errno
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import cast
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -21,7 +22,7 @@ from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import MIB
-from dwd.namespace.commands import RemoveXattr
+from dwd.namespace.commands import FileData, RemoveXattr
 from dwd.namespace.state import State
 from dwd.ports import RegionCalls
 from dwd.services.files.lasting import LastingAnswers
@@ -36,6 +37,7 @@ from dwd.services.regions.recent_reads import RecentReads
 from dwd.services.regions.region_forwarding import Forwarding
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.strong_reads import StrongReads
+from dwd.services.timing.haste import Haste
 from dwd.services.watch.tracing import Tracing
 from dwd.wire import messages as wire
 from tests.unit.namespace.volume import Volume
@@ -93,6 +95,8 @@ class Services:
     changes: int = 0
     state: State = attrs.Factory(lambda: Volume().state)
     abroad: Abroad = attrs.Factory(Abroad)
+    haste: Haste = attrs.Factory(Haste)
+    is_roomy: bool = True
 
     def level(self, _: InodeNumber) -> ReadLevel:
         """Everything is to be fresh."""
@@ -149,6 +153,13 @@ class Services:
         self.changes += 1
         self.is_behind = True
 
+    def store_inline(self, *_: object) -> None:
+        """Take bytes that have no outcome for a long time."""
+
+    def when_durable(self, done: Callable[[], None]) -> None:
+        """All is."""
+        done()
+
     async def catch_up(self) -> None:
         """Until outcomes have made room."""
         await self.caught_up.wait()
@@ -161,8 +172,8 @@ class Services:
             cast("Mounts", self),
             cast("Orphanage", None),
             cast("FileReader", self),
-            cast("FileWriter", None),
-            cast("SpaceKeeper", None),
+            cast("FileWriter", self),
+            cast("SpaceKeeper", self),
             cast("Freshness", self),
             lambda _: 1,
             Tracing(SystemClock(), None, ""),
@@ -297,6 +308,32 @@ async def test_who_brings_changes_waits_while_too_many_have_no_outcome() -> None
             services.caught_up.set()
             await trio.testing.wait_all_tasks_blocked()
             assert services.changes == 3
+
+
+async def test_only_a_durable_write_is_synced_while_it_is_applied() -> None:
+    """Neither one before it nor one behind it costs a sync."""
+    syncs = Mock(wraps=NoSyncs())
+    files = (FileData(InodeNumber(2), (), ((0, b"x"),)),)
+    with trio.fail_after(_S_MAX):
+        async with trio.open_nursery() as nursery, await _greet(Services(syncs=syncs, is_given=True), nursery) as mount:
+            for number, (durable, begun) in enumerate(((False, 0), (True, 1), (False, 1)), 1):
+                await mount.send_all(
+                    _frame(number, wire.Store(RequestNumber(number), RequestNumber(0), files, durable))
+                )
+                await trio.testing.wait_all_tasks_blocked()
+                assert syncs.sync_beside.call_count == begun
+
+
+@pytest.mark.parametrize("is_roomy", [False, True])
+async def test_upkeep_gives_way_to_a_sync_only_while_there_is_room(
+    mock_clock: trio.testing.MockClock, *, is_roomy: bool
+) -> None:
+    """Else a program that syncs would keep the room from coming back that it needs."""
+    services = Services(is_given=True, is_roomy=is_roomy)
+    async with trio.open_nursery() as nursery, await _greet(services, nursery) as mount:
+        await mount.send_all(_frame(1, wire.Barrier()))
+        await trio.testing.wait_all_tasks_blocked()
+        assert services.haste.lasts == is_roomy
 
 
 async def test_who_was_not_let_in_brings_no_payload() -> None:
