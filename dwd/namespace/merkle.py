@@ -184,6 +184,8 @@ class Descent:
         asked = self.question
         if len(theirs) != len(asked) or any(len(subtree) != FAN_OUT for subtree in theirs):
             raise BadRequest(f"{len(theirs)} subtrees are no answer to a question for {len(asked)} of {FAN_OUT} each")
+        if any(len(digest) > _DIGEST_BYTES for subtree in theirs for digest in subtree):
+            raise BadRequest(f"no digest has more than {_DIGEST_BYTES} bytes")
         below: list[Span] = []
         for span, here, there in zip(asked, ours, theirs, strict=True):
             if here == there and span not in self._tops:  # else a descent could go on for ever and find nothing

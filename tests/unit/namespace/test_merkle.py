@@ -189,6 +189,14 @@ def test_a_file_that_comes_and_goes_is_no_difference() -> None:
         assert comparing.judge(site.state, {number: digests}, began, looks) == Verdict(left_out=1)
 
 
+def test_a_digest_is_no_longer_than_one() -> None:
+    """Those of inodes are held to the end: each answer of a hostile home would have left megabytes."""
+    descent = Descent([ROOT])
+    with pytest.raises(BadRequest, match="digest"):
+        descent.take([(merkle.NOTHING,) * FAN_OUT], [(bytes(17),) * FAN_OUT])
+    assert not descent.found
+
+
 def test_a_span_that_differs_in_no_part_is_refused() -> None:
     """A home that answers so would keep a descent going through all numbers there are."""
     descent, empty = Descent([InodeNumber(200)]), (merkle.NOTHING,) * FAN_OUT
