@@ -154,8 +154,9 @@ class _CatchUp:
         wanted = replace(self._wanted(place, until, copied, doubtful), again=again, differing=differing)
         portion = yield from _ask(wanted)
         lacking = self._lacking(portion)
-        if lacking:
-            portion = yield from _ask(replace(wanted, doubtful=(*doubtful, *lacking)))
+        if lacking:  # no further than before: nobody has looked at what lacks behind that
+            last = InodeNumber(min(until, portion.place[0] if portion.place[1] else portion.place[0] - 1))
+            portion = yield from _ask(replace(wanted, until=last, doubtful=(*doubtful, *lacking)))
         present = set(portion.present)
         self._gone += [
             inode.number
@@ -224,8 +225,8 @@ class _CatchUp:
         )
 
     def _lacking(self, portion: Portion) -> tuple[InodeNumber, ...]:
-        """What is there as it always was, and not here."""
-        came = {copy.inode.number for copy in portion.files}
+        """What is not here, though it is taken to be: all of it, or the bytes that have not changed there."""
+        came = {copy.inode.number for copy in portion.files if all(is_new for _, _, is_new in copy.extents)}
         found = ((number, self._state.find_inode(number)) for number in portion.present if number not in came)
         return tuple(number for number, inode in found if inode is None or inode.links == 0)
 

@@ -9,7 +9,7 @@ from dwd.model.errors import BadRequest
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import ROOT_REALM, RealmMode
 from dwd.namespace import merkle, region_rows, sync_descending, sync_receiving, sync_sending
-from dwd.namespace.commands import FileData, MakeNode, RemoveDirectory, SetAttributes, StoreData, Unlink
+from dwd.namespace.commands import FileData, MakeNode, Reap, RemoveDirectory, SetAttributes, StoreData, Unlink
 from dwd.namespace.realms import shown
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import Fetch, catch_up
@@ -72,6 +72,42 @@ def test_a_stray_is_replaced_though_its_leaf_is_equal() -> None:
     told: list[object] = []
     assert sync(new, old, told=told)
     assert (_listed(new, told), old.view()) == ([files[0]], new.view())
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+@pytest.mark.parametrize("is_reaped", [False, True])
+def test_what_the_old_home_has_removed_and_the_new_one_changed_comes_whole(
+    monkeypatch: pytest.MonkeyPatch, *, is_reaped: bool, is_listed: bool
+) -> None:
+    """Only the bytes came that had changed there: the rest were zeros, or what was written here before the removal."""
+    monkeypatch.setattr(merkle, "FOUND_MAX", 0 if is_listed else merkle.FOUND_MAX)
+    old, new, files = two_alike()
+    _take_over(new)
+    old.write(files[0], 0, b"stray")
+    old.do(Unlink(ROOT, b"%d" % files[0]))
+    if is_reaped:
+        old.do(Reap((files[0],)))
+    ship(new, old)
+    new.write(files[0], 9, b"new")
+    assert sync(new, old)
+    assert old.view() == new.view()
+    old.check()
+
+
+def test_so_it_is_wherever_an_answer_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A file takes less room in one when all of it is to come: the second answer would reach further."""
+    for room in range(24, 480, 24):
+        monkeypatch.setattr(sync_sending, "_BYTES_MAX", room)
+        old, new, files = two_alike()
+        _take_over(new)
+        for number in files[:3]:
+            old.do(Unlink(ROOT, b"%d" % number))
+            old.do(Reap((number,)))
+        ship(new, old)
+        for number in files[:3]:
+            new.write(number, 3, b"new")
+        assert sync(new, old)
+        assert old.view() == new.view(), room
 
 
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.__name__)
