@@ -313,9 +313,9 @@ class Feeding:
 
         `in_snapshot`: where they lay then, as far as that is known; it holds whatever has become of their files.
         """
-        places = [(at, count) for file in request.files for _, count, at in file.ranges if min(at, count) >= 0]
+        places = [(at, count) for file in request.files for _, count, at in file.ranges]
         needed = max(max(map(sum, places), default=0), sum(count for _, count in places))
-        if not needed <= request.length <= SEGMENT_BYTES_MAX:
+        if any(min(place) < 0 for place in places) or not needed <= request.length <= SEGMENT_BYTES_MAX:
             raise BadRequest(f"{request.length} bytes do not hold what is asked for")
         await self._metadata.refresh()  # the sync may have begun at another node, which was further
         return await self._of_files(request, {} if in_snapshot is None else await in_snapshot(request))
