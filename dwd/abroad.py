@@ -142,7 +142,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     reader = FileReader(metadata.state, segments)
     strays = StrayKeeping(snapshots, SalvagingReader(metadata.state, segments), metadata.state, kept)
     pacing = Pacing(metadata.state, SystemClock())
-    syncing = strays.keep, Descending(snapshots, strays.keep_differing).differing
+    syncing = strays, Descending(snapshots, strays.keep_differing).differing
     replicating = Replicating(metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds)
     realms = RealmSettings(regions, peering.regions)
     levels = Levels(metadata.state, BootClock(), target)

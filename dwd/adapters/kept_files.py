@@ -2,7 +2,8 @@
 
 unshipped/REALM-EPOCH-HOME/path...    plain files, at their paths; a folder in the making has `.new` behind it
 unshipped/REALM-EPOCH-HOME.txt    at the old home: modes, owners and names of all that it had changed
-unshipped/region-N-differed-DIGEST/path...    the same of files that a comparison has found to differ from the home's
+unshipped/region-N-differed-DIGEST/path...    the same of files that a comparison has found to differ from the home's,
+    or of which a new home misses bytes that were here
 
 Rules: a folder appears whole, by one rename, its files durable before. What an operator does with it is his affair:
 this program deletes it only when he says so.

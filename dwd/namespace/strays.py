@@ -8,9 +8,12 @@ from collections.abc import Iterable, Iterator
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
+from dwd.model.region import RegionId
+from dwd.model.segment import NOWHERE
 from dwd.namespace import keys, outbox, records, region_rows
 from dwd.namespace.commands import MakeNode, SetAttributes, Shippable, StoreData
 from dwd.namespace.outbox import OutboxRecord
+from dwd.namespace.queries import extents_within
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
 
@@ -40,6 +43,22 @@ def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:
     else:
         found = changed_since(state, realm)
     return {inode.number for inode in found if inode and _is_stray(inode, realm) and not inode.is_directory}
+
+
+def overlaid(state: State, home: RegionId, data: StoreData) -> set[InodeNumber]:
+    """Files in which this step of a whole sync lays missing bytes over some of ours, which may be the only ones.
+
+    A new home may have had a write without its bytes. Any of its realms counts: it may have set the file apart since.
+    """
+    if not any(one.home == home and one.stray is not None for one in region_rows.realms(state).values()):
+        return set()
+    return {
+        file.number
+        for file in data.files
+        for offset, length, at in file.ranges
+        if at == NOWHERE
+        and not all(extent.missing for _, extent in extents_within(state, file.number, offset, offset + length))
+    }
 
 
 def changed_since(state: State, realm: RealmRecord) -> Iterator[Inode]:

@@ -18,16 +18,16 @@ import trio
 from msgspec.structs import replace
 
 from dwd.model.errors import BadRequest, DwError, Overloaded, Unreachable
-from dwd.model.ids import LogIndex, SegmentId
+from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
-from dwd.model.region import RegionId
 from dwd.model.segment import Segment
-from dwd.namespace import merging, region_rows
+from dwd.namespace import merging, region_rows, strays
 from dwd.namespace.commands import FileData, StoreData, Transfer
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import Answer, Differing, Fetch, Merge, Step, catch_up, opening
 from dwd.services.regions.region_descending import ask
 from dwd.services.regions.region_pulling import RegionPuller, Stored, Way
+from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.wire.region_messages import (
     AskSync,
     BeginSync,
@@ -61,15 +61,16 @@ class _Coming:
 
 
 class RegionSyncer:
-    """One sync of one region. `before`: what is to be saved of what is here; `descend`: what differs."""
+    """One sync of one region. `keeping` saves what is here and not there; `descend`: what differs."""
 
-    def __init__(self, way: Way, before: Callable[[RegionId], Awaitable[None]], descend: Descend) -> None:
+    def __init__(self, way: Way, keeping: StrayKeeping, descend: Descend) -> None:
         self._descend = descend
         self._way = way
         self._metadata = way.metadata
         self._segments = way.segments
         self._progress = way.progress
-        self._before = before
+        self._keeping = keeping
+        self._kept: set[InodeNumber] = set()  # a large file is not copied again for each of its segments
         self._coming: dict[SegmentId, _Coming] = {}
         self._queue: deque[Transfer] = deque()  # to be logged, in this order
         self._unnamed: dict[SegmentId, Segment] = {}
@@ -110,7 +111,7 @@ class RegionSyncer:
         self._progress.whole = False
         if merging.copied_from(self._metadata.state) != copied:
             raise Overloaded("active-active directories have to be copied, too: it begins again")
-        await self._before(self._way.region)
+        await self._keeping.keep(self._way.region)
         await self._perform(steps, begun)
 
     async def _differing(self, begun: SyncBegun) -> Differing | None:
@@ -227,10 +228,13 @@ class RegionSyncer:
         await coming.here.wait()
         if coming.stored is None:
             raise BadRequest("the bytes of a file did not come")
-        segment = coming.stored.segment
+        segment, data = coming.stored.segment, coming.stored.named_by(step.data)
+        if at_stake := strays.overlaid(self._metadata.state, self._way.region, data) - self._kept:
+            await self._keeping.keep_overlaid(self._way.region, at_stake)
+            self._kept |= at_stake
         self._unnamed.pop(segment.id, None)
         named = partial(self._segments.in_flight.discard, segment.id)
-        await self._metadata.perform(replace(step, data=coming.stored.named_by(step.data)), named)
+        await self._metadata.perform(replace(step, data=data), named)
 
     async def _remove_unnamed(self) -> None:
         await self._segments.abandon(self._unnamed.values())

@@ -1,6 +1,6 @@
 """Follow all other regions, where our group is led: a task for each that is present and not paused."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -22,6 +22,7 @@ from dwd.services.regions.region_mending import RegionMender
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
 from dwd.services.regions.region_syncing import Descend, RegionSyncer
 from dwd.services.regions.region_uncovering import Uncovering
+from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.services.segments.segments import Segments
 from dwd.services.timing.beats import next_beat
 
@@ -45,12 +46,12 @@ class Replicating:
         segments: Segments,
         space: SpaceKeeper,
         calls: RegionCalls,
-        keep: Callable[[RegionId], Awaitable[None]],
+        keeping: StrayKeeping,
         descend: Descend,
         rate: Callable[[RegionId], int],
         target_s: float,
     ) -> None:
-        """`keep`: save what is here and is not that region's, before a whole sync takes its place.
+        """`keeping` saves what is here and is not that region's, before a whole sync takes its place.
 
         `descend`: find what such a sync is to speak of.
         `rate`: bytes a second that may come from a region now; 0: no bound.
@@ -58,7 +59,7 @@ class Replicating:
         """
         self._rate = rate
         self._target_s = target_s
-        self._keep = keep
+        self._keeping = keeping
         self._descend = descend
         self._metadata = metadata
         self._segments = segments
@@ -157,6 +158,6 @@ class Replicating:
             with followed.turn:
                 record = region_rows.find_region(self._metadata.state, way.region)
                 if followed.progress.whole or (record is not None and record.torn):
-                    await RegionSyncer(way, self._keep, self._descend).run()
+                    await RegionSyncer(way, self._keeping, self._descend).run()
                 else:
                     await RegionPuller(way).run()

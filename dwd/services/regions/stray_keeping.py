@@ -1,7 +1,8 @@
 """Keep what this region had changed, and the new home of its realm never had, before a whole sync takes its place.
 
 Rules: nothing is overwritten before its bytes are in plain files, durably. One realm, one taking over: one folder.
-So it is with files that a comparison has found to differ, for the home may be the one that is wrong.
+So it is with files that a comparison has found to differ, for the home may be the one that is wrong; and with
+those of which the new home turns out to miss bytes.
 """
 
 import logging
@@ -81,6 +82,13 @@ class StrayKeeping:
         found = await self.snapshots.ask(lambda state, _: _files(state, numbers))
         if (size := sum(inode.size for _, inode in found)) > _DIFFERING_BYTES_MAX:
             raise NoSpace(f"{size // MIB} MiB are too many to keep in `unshipped`")
+        await self._keep_once(found, region)
+
+    async def keep_overlaid(self, region: RegionId, numbers: Collection[InodeNumber]) -> None:
+        """Before bytes that a new home misses take the place of ours: however large, as strays. Raises as keep()."""
+        await self._keep_once(await self.snapshots.ask(lambda state, _: _files(state, numbers)), region)
+
+    async def _keep_once(self, found: Sequence[tuple[bytes, Inode]], region: RegionId) -> None:
         versions = b" ".join(b"%d:%d" % (inode.number, inode.changed) for _, inode in found)
         name = f"region-{region}-differed-{blake3(versions).hexdigest(8)}"  # the same files are kept once
         if found and not await trio.to_thread.run_sync(self.files.has, name):

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from itertools import permutations
 from typing import NoReturn, cast
+from unittest.mock import AsyncMock
 
 import attrs
 import trio
@@ -136,7 +137,7 @@ class Region:
             raise AssertionError
 
         parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
-        return Replicating(*parts, never, never, lambda _: 0, LagTarget().seconds)
+        return Replicating(*parts, AsyncMock(keep=never), never, lambda _: 0, LagTarget().seconds)
 
     async def change(self, operation: Operation) -> bool:
         """Change something as a mount does; says whether that was acknowledged."""

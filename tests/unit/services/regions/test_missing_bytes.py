@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -16,12 +16,12 @@ from trio.testing import MockClock
 
 from dwd.adapters.kept_files import KeptFiles
 from dwd.geo.pulling import bytes_of
-from dwd.model.errors import BytesMissing, Unreachable
+from dwd.model.errors import BadRequest, BytesMissing, StoreFailed, Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, RealmMode, RegionId
 from dwd.model.segment import NOWHERE
-from dwd.namespace import missing, region_rows, sync_sending
+from dwd.namespace import missing, region_rows, sync_receiving, sync_sending
 from dwd.namespace.commands import (
     FileData,
     ForgetSegments,
@@ -38,7 +38,7 @@ from dwd.namespace.realms import shown
 from dwd.ports import RegionCalls
 from dwd.services.files.reading import FileReader, SalvagingReader
 from dwd.services.metadata.snapshots import Snapshots
-from dwd.services.regions import region_pulling
+from dwd.services.regions import region_pulling, region_syncing
 from dwd.services.regions.region_mending import RegionMender
 from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.services.regions.stray_keeping import StrayKeeping
@@ -114,7 +114,7 @@ class Pair:
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
 
-    async def sync_while(self, meanwhile: Callable[[], Awaitable[None]]) -> None:
+    async def sync_while(self, meanwhile: Callable[[], Awaitable[None]], keeping: StrayKeeping | None = None) -> None:
         """A whole one; something happens between its snapshot and the fetching of bytes."""
         snapshot, way = copy_of(self.home.site.state), self.away.way(self.home.site.region)
 
@@ -128,7 +128,7 @@ class Pair:
             return await way.calls.ask(region, request, seconds)
 
         slow = attrs.evolve(way, calls=cast("RegionCalls", SimpleNamespace(ask=ask)))
-        await RegionSyncer(slow, AsyncMock(), AsyncMock(return_value=None)).run()
+        await RegionSyncer(slow, keeping or AsyncMock(), AsyncMock(return_value=None)).run()
 
     async def seen(self) -> bytes:
         """In the other region, byte by byte: a question mark for each that cannot be read."""
@@ -267,6 +267,43 @@ async def test_a_new_home_keeps_them_missing_and_hands_that_on(tmp_path: Path, a
     keeping = StrayKeeping(snapshots, SalvagingReader(site.state, pair.away.segments), site.state, KeptFiles(tmp_path))
     await keeping.keep_differing(RegionId(1), [pair.file])
     assert [await one.read_bytes() for one in await trio.Path(tmp_path).glob("*/*/(incomplete)/f")] == [b"\x001\0\0"]
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+async def test_the_only_bytes_are_kept_before_missing_ones_take_their_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, is_disk_full: bool
+) -> None:
+    """The old home has only changed the mode since, so the file is no stray to keep. Once, whatever its segments."""
+    monkeypatch.setattr(sync_receiving, "SEGMENT_BYTES_MAX", 2)
+    monkeypatch.setattr(region_syncing, "_AT_ONCE_MAX", 0)  # segments in memory are numbered as they are written
+    pair = Pair()
+    old, new = pair.home, pair.away
+    pair.write(0, b"abcd")
+    after = cursor(new.site, old.site)
+    entries = tuple(map(passed, (await old.feeding.feed(new.site.region, AskFeed(after, 0))).entries))
+    new.site.do(Replicate(old.site.region, after, entries, entries[-1].index))
+    old.site.do(SetAttributes(pair.file, mode=0o600))
+    await new.take_over()
+    ship(new.site, old.site)
+    pair.home, pair.away = new, old
+    snapshots = Snapshots(AsyncMock(), lambda: nullcontext(copy_of(old.site.state).store))
+    files = KeptFiles(tmp_path)
+    if is_disk_full:
+        monkeypatch.setattr(files, "append", Mock(side_effect=StoreFailed("no room")))
+        monkeypatch.setattr(old.segments, "abandon", AsyncMock())
+    keeping = StrayKeeping(snapshots, SalvagingReader(old.site.state, old.segments), old.site.state, files)
+    await pair.sync_while(AsyncMock(), keeping)
+    assert await pair.seen() == (b"abcd" if is_disk_full else b"????")
+    kept = [await one.read_bytes() for one in await trio.Path(tmp_path).rglob("f")]
+    assert kept == ([] if is_disk_full else [b"abcd"])
+
+
+async def test_no_more_is_read_for_a_region_than_a_segment_holds() -> None:
+    """A range without a place in the payload was not counted, so all of a file of any size was read into memory."""
+    pair = Pair()
+    pair.write(0, b"abcd")
+    with pytest.raises(BadRequest):
+        await pair.home.feeding.files(FetchFiles((FileData(pair.file, ((0, 4, -1),)),), 0, moment=missing.NOW))
 
 
 async def test_nothing_is_logged_that_an_older_node_would_take_for_a_hole(
