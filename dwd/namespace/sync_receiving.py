@@ -98,7 +98,7 @@ Answer: TypeAlias = Portion | StoreData | None
 def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
     """The first command of a sync. It may be logged twice.
 
-    Raises RegionRefused: it would make us the home of a realm whose files we have no more.
+    Raises RegionRefused: it would make us the home of a realm whose files we have no more, or pass changes of one by.
     """
     here = {one.id for one in region_rows.realms(state).values() if one.root}
     realms = tuple(op for op in begun.realms if op.id in here or op.id not in begun.doubted)
@@ -109,8 +109,8 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
         )
     if left := abandoned(state, region, realms):
         raise RegionRefused(
-            f"it has given realm {left[0].id} up for a region that was promoted without knowing it. This ends when that "
-            "one is heard of; if another has won, say `dwd region promote --path` of that directory there"
+            f"it has given realm {left[0].id} up for a region that was promoted without knowing it. This ends when "
+            "that one is heard of; if another has won, say `dwd region promote --path` of that directory there"
         )
     return Transfer(region, begun.upto, realms=realms, seen=begun.seen)
 
