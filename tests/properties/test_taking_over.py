@@ -54,10 +54,11 @@ def _live(steps: list[Step]) -> None:
 def test_all_come_to_the_same() -> None:
     """Every history is lived through, whether or not one before it has failed."""
     failed: list[int] = []
+    all_have_bytes: list[Step] = [("write", (0, 1, 0, b"of old", False)), _ship(0, 1), _ship(0, 2)]
     for seed in range(_HISTORIES):
         chance = random.Random(seed)
         try:
-            _live([_drawn(chance) for _ in range(_STEPS)])
+            _live([*all_have_bytes, *(_drawn(chance) for _ in range(_STEPS))])
         except AssertionError:
             failed.append(seed)
     assert not failed
