@@ -31,6 +31,7 @@ from dwd.namespace.taking_over import abandoned, given_up, whole
 
 _ROWS_MAX: Final = 1024  # of ours, looked at before one question
 _LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
+_TAKE_OVER: Final = "say `dwd region promote --path` of that directory in a region whose `dwd geo ls` lists it"
 _PIECES_MAX: Final = 1024  # in one segment
 
 Piece: TypeAlias = tuple[InodeNumber, int, int]  # (file, offset, length)
@@ -105,12 +106,12 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
     if lost := given_up(state, realms):
         raise RegionRefused(
             f"it takes this region for the home of realm {lost[0].id}, which was given up here when two regions were "
-            "promoted at once: say `dwd region promote --path` of that directory there (`dwd geo ls` names it)"
+            f"promoted at once: {_TAKE_OVER} (here it is not listed)"
         )
     if left := abandoned(state, region, realms):
         raise RegionRefused(
             f"it has given realm {left[0].id} up for a region that was promoted without knowing it. This ends when "
-            "that one is heard of; if another has won, say `dwd region promote --path` of that directory there"
+            f"that one is heard of; if another has won, {_TAKE_OVER} (there it is not listed)"
         )
     return Transfer(region, begun.upto, realms=realms, seen=begun.seen)
 

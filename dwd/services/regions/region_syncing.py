@@ -17,7 +17,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import BadRequest, DwError, Overloaded, Unreachable
+from dwd.model.errors import BadRequest, DwError, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
@@ -90,7 +90,8 @@ class RegionSyncer:
             await self._remove_unnamed()
 
     async def _broken_off(self, failure: DwError) -> None:
-        if not self._progress.problem:
+        is_news = isinstance(failure, RegionRefused) and str(failure) != self._progress.problem  # somebody has to act
+        if is_news or not self._progress.problem:
             _log.warning("a whole sync of region %d is broken off: %s", self._way.region, failure)
         self._progress.problem = str(failure)
         await trio.sleep(_AGAIN_S)
@@ -101,6 +102,7 @@ class RegionSyncer:
             await trio.sleep(_AGAIN_S)
         copied = merging.copied_from(self._metadata.state)
         begun = await self._ask(BeginSync(), SyncBegun)
+        opening(self._metadata.state, self._way.region, begun.begun)  # a refusal stays shown, and costs no descent
         self._progress.problem = ""
         differing = await self._differing(begun)
         doubts = None if self._progress.compared is None else self._progress.compared.verdict.doubts

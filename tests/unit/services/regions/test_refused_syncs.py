@@ -1,0 +1,82 @@
+"""A whole sync that is refused after two promotions at once: what an operator hears, and that the advice ends it."""
+
+from itertools import permutations
+from typing import cast
+from unittest.mock import AsyncMock
+
+import attrs
+import pytest
+from trio.testing import MockClock
+
+from dwd.namespace import region_rows, sync_sending
+from dwd.ports import RegionCalls
+from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_syncing import RegionSyncer
+from dwd.wire.region_messages import BeginSync, CloseRealm, RealmClosed, SyncBegun
+from tests.unit.namespace.sites import Site, ship, sync
+from tests.unit.namespace.volume import DIRECTORY
+from tests.unit.services.regions.groups import regions_of
+from tests.unit.services.regions.region_world import World, three_sites
+
+
+@attrs.frozen
+class Calls:
+    """From one region to another."""
+
+    sender: Site
+    other: Site
+
+    async def ask(self, _: int, request: BeginSync | CloseRealm, __: float) -> tuple[SyncBegun | RealmClosed, bytes]:
+        """What its daemon would answer."""
+        if isinstance(request, BeginSync):
+            return SyncBegun(1, sync_sending.begin(self.other.state)), b""
+        return await _settings(self.other, self.sender).close(self.sender.region, request), b""
+
+
+def _settings(site: Site, other: Site) -> RealmSettings:
+    return RealmSettings(regions_of(site), cast("RegionCalls", Calls(site, other)))
+
+
+async def _promoted_at_once() -> tuple[Site, Site, Site]:
+    """The home of /d, which has dissolved it for the loser; the loser; and the winner, who has it still."""
+    home, loser, winner = three_sites()
+    home.make(b"d", DIRECTORY)
+    for site in (loser, winner):
+        sync(home, site)
+    await _settings(home, loser).set("/d", level="quorum")
+    ship(home, winner)
+    world = World()
+    for site in (loser, winner):
+        await world.add(site).take_over()
+    sync(loser, home)
+    return home, loser, winner
+
+
+@pytest.mark.parametrize("to_the_home", [True, False])
+async def test_it_is_said_once(to_the_home: bool, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
+    """It is tried each second until somebody acts. Both refusals name the region in which to act."""
+    home, _, winner = await _promoted_at_once()
+    here, there = (home, winner) if to_the_home else (winner, home)
+    region = World().add(here)
+    region.calls = cast("RegionCalls", Calls(here, there))
+    way, descend = region.way(there.region), AsyncMock(return_value=None)
+    way.progress.problem = "it is lost"
+    for _try in range(5):
+        await RegionSyncer(way, AsyncMock(), descend).run()
+    assert "`dwd region promote --path`" in way.progress.problem
+    assert "a region whose `dwd geo ls` lists it" in way.progress.problem
+    assert caplog.text.count(way.progress.problem) == 1
+    descend.assert_not_called()
+
+
+async def test_the_advice_ends_it(autojump_clock: MockClock) -> None:
+    """Its home refuses to close what it has no more, and is passed over."""
+    sites = home, _, winner = await _promoted_at_once()
+    report = await _settings(winner, home).promote("", "/d", force=False, dry_run=False)
+    assert [row.path for row in report.realms] == ["/d"]
+    sync(winner, home)
+    for one, other in 2 * list(permutations(sites, 2)):
+        sync(one, other)
+    for site in sites:
+        assert site.view() == winner.view()
+        assert [one.home for one in region_rows.realms(site.state).values() if one.root] == 2 * [winner.region]
