@@ -27,7 +27,7 @@ from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
-from dwd.namespace.taking_over import abandoned, given_up, whole
+from dwd.namespace.taking_over import abandoned, given_up, left_over, whole
 
 _ROWS_MAX: Final = 1024  # of ours, looked at before one question
 _LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
@@ -99,7 +99,8 @@ Answer: TypeAlias = Portion | StoreData | None
 def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
     """The first command of a sync. It may be logged twice.
 
-    Raises RegionRefused: it would make us the home of a realm whose files we have no more, or pass changes of one by.
+    Raises RegionRefused: it would make us the home of a realm whose files we have no more, or pass changes of one by,
+    or leave one that nobody is the home of.
     """
     here = {one.id for one in region_rows.realms(state).values() if one.root}
     realms = tuple(op for op in begun.realms if op.id in here or op.id not in begun.doubted)
@@ -112,6 +113,11 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
         raise RegionRefused(
             f"it has given realm {left[0].id} up for a region that was promoted without knowing it. This ends when "
             f"that one is heard of; if another has won, {_TAKE_OVER} (there it is not listed)"
+        )
+    if over := left_over(state, region, realms):
+        raise RegionRefused(
+            f"it does not know realm {over[0]}, and a node here may be too old to give that up: start every node of "
+            "this region with this version, or remove it"
         )
     return Transfer(region, begun.upto, realms=realms, seen=begun.seen)
 

@@ -116,6 +116,17 @@ def doubted(state: State) -> tuple[RealmId, ...]:
     return tuple(one.id for one in region_rows.realms(state).values() if one.root and is_doubted(one))
 
 
+def left_over(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> list[RealmId]:
+    """Realms that this whole sync is to dissolve, and would not: a node has come that may be an older one."""
+    if _dissolves_as_told(state):
+        return []
+    known, there = region_rows.realms(state), {op.id for op in told if op.root}
+    its_own = {op.id for op in told if op.root and op.home == origin}
+    parted = {one.id for one in known.values() if one.id in its_own and one.home == origin and one.stray is not None}
+    unknown = (one for one in doubted(state) if one not in there and realm_maker(one) != origin)
+    return [one for one in unknown if known[one].above in parted]
+
+
 def given_up(state: State, told: tuple[PutRealm, ...]) -> list[PutRealm]:
     """Realms that are said to be ours, which we dissolved for another new home than the one that is told now.
 

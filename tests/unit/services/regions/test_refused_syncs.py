@@ -1,14 +1,16 @@
-"""A whole sync that is refused after two promotions at once: what an operator hears, and that the advice ends it."""
+"""A whole sync that is refused after a promotion: what an operator hears, and what ends it."""
 
 from itertools import permutations
 from typing import cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import attrs
 import pytest
 from trio.testing import MockClock
 
-from dwd.namespace import region_rows, sync_sending
+from dwd.model.errors import RegionRefused
+from dwd.model.region import ROOT_REALM
+from dwd.namespace import region_rows, sync_sending, taking_over
 from dwd.ports import RegionCalls
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.region_syncing import RegionSyncer
@@ -80,3 +82,19 @@ async def test_the_advice_ends_it(autojump_clock: MockClock) -> None:
     for site in sites:
         assert site.view() == winner.view()
         assert [one.home for one in region_rows.realms(site.state).values() if one.root] == 2 * [winner.region]
+
+
+async def test_a_node_joins_between_the_news_and_the_sync(autojump_clock: MockClock) -> None:
+    """One promotion. While a node may be of any version the sync would dissolve nothing, and no later one would."""
+    home, heir, third = three_sites()
+    home.make(b"d", DIRECTORY)
+    for site in (heir, third):
+        sync(home, site)
+    await _settings(home, heir).set("/d", level="quorum")
+    ship(home, third)
+    await World().add(heir).take_over()
+    ship(heir, third)
+    with patch.object(taking_over, "all_nodes_are", return_value=False), pytest.raises(RegionRefused, match="node"):
+        sync(heir, third)
+    sync(heir, third)
+    assert [one.id for one in region_rows.realms(third.state).values() if one.root] == [ROOT_REALM]
