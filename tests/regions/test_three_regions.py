@@ -55,6 +55,28 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
         assert site.ask("fsck")["findings_total"] == 0
 
 
+def test_who_lacks_what_a_quorum_acknowledged_is_not_promoted(sites: Callable[[str], Site]) -> None:
+    """It names the region that has it."""
+    home, near, far = sites("home"), sites("near"), sites("far")
+    for site in (near, far):
+        site.enter(home)
+    home.ask("geo level", "/", "quorum")
+    here = home.mount()
+    wait_until(lambda: far.ask("geo ls")["realms"][0]["level"] == "quorum", "it has heard of that", 30)
+    wait_until(lambda: all(row.state == "active" for row in far.rows().values() if row.name != "far"), "all met", 30)
+    far.stop()
+    durably(here / "file", b"acknowledged")
+    home.unmount()
+    home.kill()
+    far.serve()
+    assert "region near has changes of home" in far.ask("region promote", check=False)["error"]["message"]
+    assert far.ask("geo ls")["realms"][0]["home"] == "home"
+    near.ask("region promote")
+    there = far.mount()
+    wait_until_same(near.mount(), there, 60)
+    assert (there / "file").read_bytes() == b"acknowledged"
+
+
 def test_an_outbox_that_does_not_reach_back(sites: Callable[[str], Site], two: tuple[Site, Site]) -> None:
     """A whole sync comes by itself: here of a region that was a home, and has dropped what all had by then."""
     home, away = two

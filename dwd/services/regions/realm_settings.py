@@ -22,7 +22,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
 from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.model.shown import shown_name
-from dwd.namespace import missing, outbox, region_rows
+from dwd.namespace import missing, outbox, region_rows, taking_over
 from dwd.namespace.change_effects import LAST_WRITE_WINS, POLICY
 from dwd.namespace.comparing import NAMED_MAX
 from dwd.namespace.contested import MANUAL
@@ -33,6 +33,7 @@ from dwd.namespace.region_commands import PutRealm
 from dwd.ports import RegionCalls
 from dwd.services.regions.inheriting import Heir
 from dwd.services.regions.promised_bytes import may_be_elsewhere
+from dwd.services.regions.region_descending import ask
 from dwd.services.regions.regions import Regions, told
 from dwd.services.upkeep.questions import volume_path
 from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmClosed
@@ -234,7 +235,7 @@ class RealmSettings:
             Refusal: another region was named: it is that one which takes over.
             RegionRefused: what is here is a mixture, for a whole sync is under way; or this region is a witness; or
                 the path has no home of its own; or most regions decide, or another one may have acknowledged bytes
-                that are missing here, and `force` does not waive that.
+                or changes that are missing here, and `force` does not waive that.
             Overloaded: the home goes on, and there is too much that has not come yet.
         """
         if name and self.regions.find(name).id != self.regions.me:
@@ -259,13 +260,14 @@ class RealmSettings:
                 "bytes that may have been acknowledged are missing here (`dwd fsck` names the files): wait, or promote "
                 "a region that has them. --force takes over without them, and the others may lose theirs"
             )
-        warnings = [] if dry_run else [await self._take_over(one) for one in wanted]
+        wanted.sort(key=lambda one: one.level is not GeoLevel.QUORUM)  # what may be refused comes before any is taken
+        warnings = [] if dry_run else [await self._take_over(one, force=force) for one in wanted]
         if missing.files_after(self.regions.metadata.state, InodeNumber(0), 1):
             warnings.append("some bytes of files have not come here, and cannot be read: `dwd fsck` names the files")
         rows = tuple(self._rows([self._realms[one.id] for one in wanted]))
         return PromoteReport(realms=rows, dry_run=dry_run, warning="; ".join(dict.fromkeys(filter(None, warnings))))
 
-    async def _take_over(self, realm: RealmRecord) -> str:
+    async def _take_over(self, realm: RealmRecord, *, force: bool) -> str:
         """Returns what whoever asked should know."""
         try:
             self._check_followed(realm.home)
@@ -278,6 +280,8 @@ class RealmSettings:
                 "there, in `unshipped` of its data folder, when it is back"
             )
             await self._inherit(realm)
+            if realm.level is GeoLevel.QUORUM and not (force or realm.merges):
+                warning += await self._check_foremost(realm.home)
             _log.warning("this region takes over realm %d: %s", realm.id, warning)
         else:
             if not isinstance(closed, RealmClosed):
@@ -294,6 +298,27 @@ class RealmSettings:
             metadata = self.regions.metadata
             others = [one.id for one in region_rows.regions(metadata.state)]
             await Heir(metadata, self.calls, realm.home).inherit(others, passing=True)
+
+    async def _check_foremost(self, home: RegionId) -> str:
+        """What was acknowledged at level Quorum is in most regions, not in each. Returns who could not be asked.
+
+        Raises RegionRefused: another has more of that home.
+        """
+        state, unasked = self.regions.metadata.state, ""
+        for other in [
+            one for one in region_rows.regions(state) if one.has_data and one.id not in {home, self.regions.me}
+        ]:
+            try:
+                answer = await ask(self.calls, other.id, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
+            except DwError as failure:
+                unasked += f"; region {other.name} may have acknowledged changes that are not here: {failure}"
+                continue
+            if dict(answer.look.moment.position).get(home, 0) > dict(taking_over.seen(state)).get(home, 0):
+                raise RegionRefused(
+                    f"region {other.name} has changes of {self._name(home)} that have not come here, and may have been "
+                    "acknowledged at level quorum: promote that one. --force takes over without them"
+                )
+        return unasked
 
     def _check_followed(self, home: RegionId) -> None:
         """If it were asked it would take no more changes, and its last ones would never come: nobody could write."""

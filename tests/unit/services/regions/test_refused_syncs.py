@@ -8,7 +8,7 @@ import attrs
 import pytest
 from trio.testing import MockClock
 
-from dwd.model.errors import RegionRefused
+from dwd.model.errors import RegionRefused, Unreachable
 from dwd.model.region import ROOT_REALM
 from dwd.namespace import region_rows, sync_sending, taking_over
 from dwd.ports import RegionCalls
@@ -28,8 +28,10 @@ class Calls:
     sender: Site
     other: Site
 
-    async def ask(self, _: int, request: BeginSync | CloseRealm, __: float) -> tuple[SyncBegun | RealmClosed, bytes]:
+    async def ask(self, to: int, request: BeginSync | CloseRealm, _: float) -> tuple[SyncBegun | RealmClosed, bytes]:
         """What its daemon would answer."""
+        if to != self.other.region:
+            raise Unreachable("it is away")
         if isinstance(request, BeginSync):
             return SyncBegun(1, sync_sending.begin(self.other.state)), b""
         return await _settings(self.other, self.sender).close(self.sender.region, request), b""
@@ -76,6 +78,7 @@ async def test_the_advice_ends_it(autojump_clock: MockClock) -> None:
     sites = home, _, winner = await _promoted_at_once()
     report = await _settings(winner, home).promote("", "/d", force=False, dry_run=False)
     assert [row.path for row in report.realms] == ["/d"]
+    assert "may have acknowledged changes that are not here: it is away" in report.warning
     sync(winner, home)
     for one, other in 2 * list(permutations(sites, 2)):
         sync(one, other)
