@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from dwd.model.limits import SEGMENT_BYTES_MAX
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
@@ -37,6 +38,27 @@ def test_a_limit_is_held(two: tuple[Site, Site]) -> None:
     wait_until_same(here, there)
     assert home.wire.bytes - before < 2 * MIB
     assert time.monotonic() - began < 40 / 8
+
+
+def test_a_copy_does_not_cross(two: tuple[Site, Site]) -> None:
+    """Nor after a restart. A copy with one other byte costs one segment."""
+    home, away = two
+    here, there = home.mount(), away.mount()
+    content = os.urandom(3 * SEGMENT_BYTES_MAX)
+
+    def crossed_for(name: str, data: bytes) -> int:
+        before = home.wire.bytes
+        durably(here / name, data)
+        wait_until_same(here, there)
+        return home.wire.bytes - before
+
+    assert crossed_for("first", content) > len(content)
+    assert crossed_for("second", content) < MIB
+    away.unmount()
+    away.stop()
+    away.serve()
+    there = away.mount()
+    assert SEGMENT_BYTES_MAX < crossed_for("third", content[:-1] + bytes([content[-1] ^ 1])) < SEGMENT_BYTES_MAX + MIB
 
 
 def test_a_limit_has_its_hours(two: tuple[Site, Site]) -> None:

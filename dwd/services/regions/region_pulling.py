@@ -17,6 +17,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from dwd.codec.memory import Buffer
 from dwd.geo.lagging import Arrivals, Staleness
 from dwd.geo.pulling import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Unreachable
@@ -35,6 +36,7 @@ from dwd.namespace.sessions import WITH_COVERING, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.known_bytes import KnownBytes
 from dwd.services.regions.promised_bytes import hold_up_word, may_count_elsewhere
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.wire.peer_messages import PeerDone
@@ -135,6 +137,7 @@ class Way:
     calls: RegionCalls
     progress: Progress
     rate: Callable[[], int]  # bytes a second that may come; 0: no bound
+    known: KnownBytes
 
     async def store(self, length: int, wanted: Protection | None, request: FetchSegment | FetchFiles) -> Stored:
         """Fetch so many bytes, and put them on our bricks, durably; nothing names them yet.
@@ -175,12 +178,14 @@ class Way:
             raise BadRequest(f"region {self.region} answers {type(reply).__name__} of {len(payload)} bytes")
         return payload, reply
 
-    async def keep(self, length: int, wanted: Protection | None, payload: bytes) -> Segment:
+    async def keep(self, length: int, wanted: Protection | None, payload: Buffer) -> Segment:
         """Put bytes that have come on our bricks, as store() does."""
         buffer = new_buffer(length)
         buffer[:length] = memoryview(payload)[:length]
         with self.space.room_for(length):
-            return await self.segments.write(self.metadata.new_segment_id(), buffer, length, wanted)
+            segment = await self.segments.write(self.metadata.new_segment_id(), buffer, length, wanted)
+        self.known.note(segment)
+        return segment
 
 
 class RegionPuller:
@@ -316,14 +321,21 @@ class RegionPuller:
         index, length = effect.entry.index, bytes_of(effect.entry)
         try:
             wanted = self._protection_of(effect.entry)
-            if index in self._along:
-                self._stored[index] = Stored(await self._way.keep(length, wanted, self._along.pop(index)))
+            if (payload := await self._at_hand(effect.entry)) is not None:
+                self._stored[index] = Stored(await self._way.keep(length, wanted, payload))
             else:
                 self._stored[index] = await self._way.store(length, wanted, FetchSegment(index, exact=True))
         except DwError as failure:
             self._failed(pull, effect, failure)
         else:
             pull.fetched(index)
+
+    async def _at_hand(self, entry: Shipped) -> Buffer | None:
+        """Its bytes, if they came along with it, or were here before."""
+        if entry.index in self._along:
+            return self._along.pop(entry.index)
+        segment = entry.operation.segment if isinstance(entry.operation, StoreData) else None
+        return None if segment is None else await self._way.known.read(segment)
 
     def _protection_of(self, entry: Shipped) -> Protection:
         """As our own policies say; of files that are not here yet, the volume's."""

@@ -18,6 +18,7 @@ from dwd.namespace.sessions import WITH_MERGING_BY_NAME, WITH_SETTLING, all_node
 from dwd.ports import RegionCalls
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.known_bytes import KnownBytes
 from dwd.services.regions.region_mending import RegionMender
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
 from dwd.services.regions.region_syncing import Descend, RegionSyncer
@@ -65,6 +66,7 @@ class Replicating:
         self._segments = segments
         self._space = space
         self._calls = calls
+        self._known = KnownBytes(metadata.state, segments)
         self._followed: dict[RegionId, _Followed] = {}
         self._changed = trio.Event()
 
@@ -138,7 +140,7 @@ class Replicating:
 
     def _way(self, region: RegionId, followed: _Followed) -> Way:
         parts = (self._metadata, self._segments, self._space, self._calls, followed.progress)
-        return Way(region, *parts, partial(self._rate, region))
+        return Way(region, *parts, partial(self._rate, region), self._known)
 
     def _ways(self) -> Mapping[RegionId, Way]:
         return {region: self._way(region, one) for region, one in self._followed.items()}
@@ -150,6 +152,7 @@ class Replicating:
                 record = region_rows.find_region(self._metadata.state, region)
                 if record is not None and record.has_data:
                     nursery.start_soon(RegionMender(way).run)
+                    nursery.start_soon(self._known.look_through)
                 await self._take_turns(way, followed)
 
     async def _take_turns(self, way: Way, followed: _Followed) -> None:

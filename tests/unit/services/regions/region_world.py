@@ -29,6 +29,7 @@ from dwd.services.files.reading import FileReader
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.fail_over import FailOver
+from dwd.services.regions.known_bytes import KnownBytes
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
@@ -128,7 +129,7 @@ class Region:
     def way(self, other: RegionId) -> Way:
         """To another region."""
         parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
-        return Way(other, *parts, Progress(Staleness(0.0)), lambda: 0)
+        return Way(other, *parts, Progress(Staleness(0.0)), lambda: 0, KnownBytes(self.site.state, self.segments))
 
     def replicating(self) -> Replicating:
         """What follows all others, as long as no whole sync has to come."""

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -151,7 +151,7 @@ class _Pair:
 
         parts = (here.metadata, here.segments, cast("SpaceKeeper", Roomy()), SimpleNamespace(ask=ask))
         descend = Descending(Snapshots(*self._parts(away.state)), self.keep).differing
-        await RegionSyncer(Way(home.region, *parts, self.progress, lambda: 0), AsyncMock(), descend).run()
+        await RegionSyncer(Way(home.region, *parts, self.progress, lambda: 0, Mock()), AsyncMock(), descend).run()
         return fetched
 
 

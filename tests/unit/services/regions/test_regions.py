@@ -2,6 +2,7 @@
 
 import errno
 from typing import cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -186,7 +187,14 @@ async def test_what_was_here_before_is_acknowledged_at_once() -> None:
         cast("Segments", MemorySegments(volume, MIRROR)),
         cast("SpaceKeeper", None),
     )
-    way = Way(TWO, *parts, cast("RegionCalls", Calls()), Progress(Staleness(0.0)), lambda: 0)
+    way = Way(
+        TWO,
+        *parts,
+        cast("RegionCalls", Calls()),
+        Progress(Staleness(0.0)),
+        lambda: 0,
+        AsyncMock(read=AsyncMock(return_value=None), note=Mock()),
+    )
     with trio.move_on_after(0.3):
         await RegionPuller(way).run()
     assert told == [TellAcked(LogIndex(7))]
