@@ -1,6 +1,6 @@
 """The machine of three regions, where little happens but that realms are made, and taken over by several at once.
 
-DWFS_HISTORIES says how many are drawn. docs/TESTING.md names those of the long form that fail.
+DWFS_HISTORIES says how many are drawn.
 """
 
 import os
