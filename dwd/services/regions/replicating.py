@@ -98,6 +98,8 @@ class Replicating:
                 while True:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
+                    if wanted and not self._followed:
+                        nursery.start_soon(self._known.look_through)
                     for region in wanted - self._followed.keys():
                         progress = Progress(Staleness(trio.current_time()), Arrivals(self._target_s))
                         self._followed[region] = one = _Followed(progress)
@@ -152,7 +154,6 @@ class Replicating:
                 record = region_rows.find_region(self._metadata.state, region)
                 if record is not None and record.has_data:
                     nursery.start_soon(RegionMender(way).run)
-                    nursery.start_soon(self._known.look_through)
                 await self._take_turns(way, followed)
 
     async def _take_turns(self, way: Way, followed: _Followed) -> None:
