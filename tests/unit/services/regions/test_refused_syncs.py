@@ -41,14 +41,20 @@ def _settings(site: Site, other: Site) -> RealmSettings:
     return RealmSettings(regions_of(site), cast("RegionCalls", Calls(site, other)))
 
 
+async def _with_a_realm() -> tuple[Site, Site, Site]:
+    """A home that has made a realm of /d; a region that has not heard of that; and one that has."""
+    home, unaware, aware = three_sites()
+    home.make(b"d", DIRECTORY)
+    for site in (unaware, aware):
+        sync(home, site)
+    await _settings(home, unaware).set("/d", level="quorum")
+    ship(home, aware)
+    return home, unaware, aware
+
+
 async def _promoted_at_once() -> tuple[Site, Site, Site]:
     """The home of /d, which has dissolved it for the loser; the loser; and the winner, who has it still."""
-    home, loser, winner = three_sites()
-    home.make(b"d", DIRECTORY)
-    for site in (loser, winner):
-        sync(home, site)
-    await _settings(home, loser).set("/d", level="quorum")
-    ship(home, winner)
+    home, loser, winner = await _with_a_realm()
     world = World()
     for site in (loser, winner):
         await world.add(site).take_over()
@@ -89,12 +95,7 @@ async def test_the_advice_ends_it(autojump_clock: MockClock) -> None:
 
 async def test_a_node_joins_between_the_news_and_the_sync(autojump_clock: MockClock) -> None:
     """One promotion. While a node may be of any version the sync would dissolve nothing, and no later one would."""
-    home, heir, third = three_sites()
-    home.make(b"d", DIRECTORY)
-    for site in (heir, third):
-        sync(home, site)
-    await _settings(home, heir).set("/d", level="quorum")
-    ship(home, third)
+    _, heir, third = await _with_a_realm()
     await World().add(heir).take_over()
     ship(heir, third)
     with patch.object(taking_over, "all_nodes_are", return_value=False), pytest.raises(RegionRefused, match="node"):
