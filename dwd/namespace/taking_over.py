@@ -234,7 +234,7 @@ def _forget_copied(state: State, home: RegionId) -> None:
 
 
 def _dissolve(state: State, realm: RealmRecord, stays: Callable[[RealmRecord], bool]) -> None:
-    """What was made a realm in there since is as stray as all else: the new home knows it as part of its own."""
+    """A realm in there that does not stay is as stray as all else: the new home knows it as part of its own."""
     for one in list(region_rows.realms(state).values()):
         if one.above != realm.id or one.id == realm.id or not one.root:
             continue
