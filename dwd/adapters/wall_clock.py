@@ -28,9 +28,10 @@ class FileClock:
 
     def now_ns(self) -> int:
         """Nanoseconds since 1970, UTC: what a file gets that is touched now. Takes some microseconds."""
-        file = _file()
+        file, before = _file(), time.clock_gettime_ns(time.CLOCK_REALTIME)
         os.utime(file)
-        os.fstat(file)
+        if (given := os.fstat(file).st_mtime_ns) > before:
+            return given  # no file can have had this one
         os.utime(file)
         return os.fstat(file).st_mtime_ns
 
