@@ -70,6 +70,7 @@ class FileWal:
         self._synced_sequence = next_sequence - 1
         # Guards the three fields that a sync and an append share: position, descriptor, sequences.
         self._lock = threading.Lock()
+        self._one_sync = threading.Lock()  # who has it does not ask for the other
         self._failed = False
 
     @property
@@ -146,13 +147,20 @@ class FileWal:
             # The appending thread may leave this file for the next, and close it, before the disk has finished.
             descriptor = os.dup(self._descriptor)
         try:
-            os.fdatasync(descriptor)
-        except OSError as error:
-            raise self._failure("sync", error) from error
+            self._sync_alone(descriptor)
         finally:
             os.close(descriptor)
         with self._lock:
             self._synced_sequence = max(self._synced_sequence, target)
+
+    def _sync_alone(self, descriptor: int) -> None:
+        """The kernel tells of a lost page once for an open file: of two syncs at a time, one would succeed."""
+        with self._one_sync:
+            self._check_usable()
+            try:
+                os.fdatasync(descriptor)
+            except OSError as error:
+                raise self._failure("sync", error) from error
 
     def forget_before(self, position: int) -> None:
         """Delete the files whose records all lie before the record with this sequence number. Blocks."""
@@ -220,7 +228,7 @@ class FileWal:
                 raise NoSpace(f"no room for the log in {self._directory}: free some space there") from error
 
     def _begin_next_file(self) -> None:
-        os.fdatasync(self._descriptor)
+        self._sync_alone(self._descriptor)
         self._synced_sequence = self.appended_sequence
         number, first = self._number + 1, self._next_sequence
         try:

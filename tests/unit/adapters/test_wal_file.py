@@ -3,6 +3,8 @@
 import errno
 import os
 import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -240,6 +242,33 @@ def test_failed_write_or_sync_ends_the_log(tmp_path: Path, monkeypatch: pytest.M
     for again in (wal.sync, lambda: wal.append(b"three")):
         with pytest.raises(WalFault, match="has failed before"):
             again()
+
+
+@pytest.mark.parametrize("beside", [FileWal.sync, lambda wal: wal.append(BIG)], ids=["a sync", "the next file"])
+def test_a_lost_page_fails_all_that_sync_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, beside: Callable[[FileWal], None]
+) -> None:
+    """The kernel tells one of them only, and that one may be slow to say so."""
+    wal, _ = open_wal(tmp_path, VOLUME)
+    for _ in range(3):
+        wal.append(BIG)
+    told, other_is_over = threading.Event(), threading.Event()
+
+    def failing_once(_: int) -> None:
+        if not told.is_set():
+            told.set()
+            other_is_over.wait(0.3)
+            raise OSError(errno.EIO, "failed")
+
+    monkeypatch.setattr(os, "fdatasync", failing_once)
+    with ThreadPoolExecutor(1) as thread:
+        first = thread.submit(wal.sync)
+        assert told.wait(5)
+        with pytest.raises(WalFault):
+            beside(wal)
+        other_is_over.set()
+    assert isinstance(first.exception(), WalFault)
+    assert wal.synced_sequence == 0
 
 
 STEPS = st.lists(st.one_of(st.binary(max_size=300), st.just("sync"), st.just("reopen")), max_size=25)
