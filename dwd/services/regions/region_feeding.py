@@ -349,6 +349,8 @@ class Feeding:
             try:
                 found.append((offset, await self._segments.read(segment, extent.at, extent.length)))
             except SegmentLost:
+                if state.find_segment(segment.id) is None and self._may_come_back(segment):
+                    raise
                 return []
         return found
 

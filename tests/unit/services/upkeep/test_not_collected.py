@@ -3,6 +3,7 @@
 Snapshots are of the metadata, and hold no segment. Another region that lacks a command does, while there is room.
 """
 
+from functools import partial
 from pathlib import Path
 from typing import cast
 from unittest.mock import AsyncMock
@@ -121,20 +122,23 @@ async def test_a_whole_sync_gets_the_bytes_of_its_snapshot(tmp_path: Path, *, is
     assert not plant.files()
 
 
-async def test_a_region_waits_for_bricks_that_are_away_but_not_for_ever(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_sync", [False, True])
+async def test_a_region_waits_for_bricks_that_are_away_but_not_for_ever(tmp_path: Path, *, is_sync: bool) -> None:
     """Then it is told that they are lacking."""
     plant, feeding = _with_a_region(tmp_path)
     number = plant.make(b"file")
     await plant.write(number)
-    asked = FetchSegment(plant.state.index, exact=True)
+    asked = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH, moment=plant.state.index)
+    of_sync = partial(feeding.files, asked, AsyncMock(return_value=laid(plant.state, asked.files)))
+    fetch = of_sync if is_sync else partial(feeding.segment, FetchSegment(plant.state.index, exact=True))
     _remove(plant, b"file", number)
     for brick in (1, 2, 3):
         await plant.hide(brick)
     with pytest.raises(SegmentLost):
-        await feeding.segment(asked)
+        await fetch()
     for brick in (1, 2, 3):
         plant.stand(brick, Standing.REMOVED)
-    assert (await feeding.segment(asked))[0].lacking == ((0, LENGTH),)
+    assert (await fetch())[0].lacking == ((0, LENGTH),)
 
 
 async def test_a_brick_that_goes_says_what_is_awaited(tmp_path: Path) -> None:
