@@ -4,6 +4,7 @@ import gc
 import logging
 import os
 import signal
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -48,7 +49,12 @@ _YOUNG_OBJECTS_MAX = 8000  # until the collector looks; at Python's 700 it looks
 
 
 def serve(options: ServeOptions) -> int:
-    """Run the daemon until it is told to stop; the exit code."""
+    """Run the daemon until it is told to stop; the exit code. Raises BadConfig: this Python cannot."""
+    if not hasattr(os, "memfd_create"):
+        raise BadConfig(
+            f"{sys.executable} was built for a C library without memfd_create, as those of conda are: "
+            "install dwfs with the Python of your distribution"
+        )
     start_logging(options.log_format or "console")
     keep_freed_memory()
     try:

@@ -375,3 +375,13 @@ def test_a_promotion_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(cli, "open_admin", partial(open_admin, answer_s=1))
     with daemon(tmp_path, (serve_verb(REGION_PROMOTE, promote),)):
         assert cli.main(["region", "promote", "--json", "--data", str(tmp_path)]) == 0
+
+
+def test_a_python_that_lacks_system_calls_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """That of conda-forge, for one; before anything is made."""
+    monkeypatch.delattr(os, "memfd_create")
+    assert cli.main(["serve", "--data", str(tmp_path / "data")]) == cli.REFUSED
+    assert "the Python of your distribution" in " ".join(capsys.readouterr().err.split())
+    assert not (tmp_path / "data").exists()
