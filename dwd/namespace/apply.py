@@ -22,6 +22,7 @@ from dwd.namespace import (
     leases,
     merge_rows,
     merging,
+    mixtures,
     nodes,
     outbox,
     policies,
@@ -180,6 +181,8 @@ def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901
             return regions.put_region(state, operation)
         case region_commands.PutRealm():
             return realms.put_realm(state, operation)
+        case region_commands.TakeMixture():
+            return mixtures.take(state, operation)
         case region_commands.SpendToken():
             return nodes.spend_token(state, operation)
         case region_commands.LimitRegion():

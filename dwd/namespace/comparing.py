@@ -57,7 +57,7 @@ class Verdict:
 def moment(state: State, home: RegionId) -> Moment:
     """Raises NothingToDo: what is here is a mixture, of which nothing can be said."""
     realms, record = region_rows.realms(state).values(), region_rows.find_region(state, home)
-    if (record is not None and record.torn) or any(region_rows.is_copied(state, realm) for realm in realms):
+    if (record is not None and record.torn) or any(one.root and region_rows.is_copied(state, one) for one in realms):
         raise NothingToDo("a whole sync is under way")
     last = max(outbox.last(state), state.volume.outbox_after)
     return Moment(state.volume.changed, (*taking_over.seen(state), (state.volume.region, last)), realms_of(state, home))

@@ -35,6 +35,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Confirm, PutRealm, SettleConflict
+from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
 from dwd.namespace.state import State
 
 _ACROSS = Refused(errno.EXDEV)
@@ -228,11 +229,19 @@ def _made(state: State, op: PutRealm) -> RealmRecord:
     return replace(recorded(state, op), **found)
 
 
+def is_mixture(state: State, realm: RealmRecord) -> bool:
+    """Whether what we have of a realm is no moment of its home. An older node takes an active-active one for that."""
+    home = region_rows.find_region(state, realm.home)
+    if realm.stray is not None or region_rows.is_copied(state, realm):
+        return True
+    return home is not None and home.torn and not all_nodes_are(state, WITH_MIXTURES)
+
+
 def _taken_over(state: State, op: PutRealm, known: RealmRecord) -> RealmRecord:
     """We are its home now, with what we have of the one before."""
     before, me = region_rows.find_region(state, known.home), region_rows.find_region(state, op.home)
-    if before is None or before.torn or known.stray is not None:
-        raise NamespaceRefusal(errno.EBUSY)  # what we have of it is a mixture
+    if before is None or is_mixture(state, known):
+        raise NamespaceRefusal(errno.EBUSY)
     if me is None or me.witness:
         raise NamespaceRefusal(errno.EINVAL)
     former = known.former_voters if op.voters == known.voters else ()  # else an operator says that they are lost

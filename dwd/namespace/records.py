@@ -288,6 +288,7 @@ class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
     merging: bool = (
         False  # though it is torn, what it does in active-active realms comes by its outbox, and not as rows
     )
+    passed: tuple[RealmId, ...] = ()  # it was their home, by its word, while they were no realms here
 
     @property
     def is_present(self) -> bool:

@@ -5,6 +5,7 @@ from typing import TypeAlias
 import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex, VolumeId
+from dwd.model.inode import Inode
 from dwd.model.region import NO_REGION, ROOT_REALM, ConflictKind, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.model.segment import Placed, Segment
 
@@ -110,6 +111,15 @@ class AwaitSync(msgspec.Struct, frozen=True, array_like=True, tag=52):
     region: RegionId
 
 
+class TakeMixture(msgspec.Struct, frozen=True, array_like=True, tag=53):
+    """Rows that make a tree of what a whole sync has left of some realms; or this region becomes the home of one."""
+
+    realms: tuple[tuple[RealmId, int], ...]  # each with the epoch that is known of it
+    inodes: tuple[Inode, ...] = ()  # as in a Transfer
+    entries: tuple[tuple[InodeNumber, bytes, InodeNumber], ...] = ()
+    takes: bool = False  # then it names one: a command has one row in the outbox
+
+
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=43):
     """This region goes on standing by another as the home of realms, each in an epoch: it helps nobody else for now.
 
@@ -180,6 +190,7 @@ AboutRegions: TypeAlias = (
     | PutRegion
     | LimitRegion
     | PutRealm
+    | TakeMixture
     | Acked
     | AwaitSync
     | SpendToken

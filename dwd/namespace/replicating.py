@@ -31,7 +31,9 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.epochs import check_epoch
 from dwd.namespace.outcomes import Done
+from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
 from dwd.namespace.shipping import Dispatch
 from dwd.namespace.state import State
 
@@ -78,7 +80,7 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
                 at = entry.index
                 break
         elif not _apply(state, op.region, entry, dispatch, came):
-            taking_over.tear(state, op.region, ())
+            taking_over.tear(state, op.region, taking_over.seen(state) if _may_be_stray(state, origin, entry) else ())
             at = entry.index
             break
     _merge(state, op.region, merged, dispatch, came)
@@ -143,6 +145,16 @@ def _apply(state: State, origin: RegionId, entry: Shipped, dispatch: Dispatch, c
     for inode in done.inodes:
         came.reached[inode.realm] = entry.index
     return True
+
+
+def _may_be_stray(state: State, origin: RegionRecord, entry: Shipped) -> bool:
+    """Whether it changes what its region may have made in a realm that was not its own: then nothing has diverged.
+
+    A command does not say its realm, and what is not here has none.
+    """
+    has_lost = any(one.former == origin.id != one.home for one in region_rows.realms(state).values())
+    is_absent = None in map(state.find_inode, realms.touched(entry.operation))
+    return is_absent and (has_lost or bool(origin.passed)) and all_nodes_are(state, WITH_MIXTURES)
 
 
 def _is_of_an_orphan(state: State, operation: Shippable) -> bool:

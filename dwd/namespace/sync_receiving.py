@@ -27,11 +27,14 @@ from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
-from dwd.namespace.taking_over import abandoned, given_up, left_over, whole
+from dwd.namespace.taking_over import abandoned, believed, given_up, left_over, whole
 
 _ROWS_MAX: Final = 1024  # of ours, looked at before one question
 _LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
-_TAKE_OVER: Final = "say `dwd region promote --path` of that directory in a region whose `dwd geo ls` lists it"
+_TAKE_OVER: Final = (
+    "say `dwd region promote --path` of that directory, with --force if it asks for that, in a region whose "
+    "`dwd geo ls` lists it"
+)
 _PIECES_MAX: Final = 1024  # in one segment
 
 Piece: TypeAlias = tuple[InodeNumber, int, int]  # (file, offset, length)
@@ -102,8 +105,7 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
     Raises RegionRefused: it would make us the home of a realm whose files we have no more, or pass changes of one by,
     or leave one that nobody is the home of.
     """
-    here = {one.id for one in region_rows.realms(state).values() if one.root}
-    realms = tuple(op for op in begun.realms if op.id in here or op.id not in begun.doubted)
+    realms = believed(state, region, begun.realms, begun.doubted)
     if lost := given_up(state, realms):
         raise RegionRefused(
             f"it takes this region for the home of realm {lost[0].id}, which was given up here when two regions were "

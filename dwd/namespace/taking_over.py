@@ -3,11 +3,11 @@
 A new home begins with what it had of the one before, up to `forked`. Whoever has less of that gets the rest from the
 new one, by a whole sync of what it lacks: the old home may be gone. Whoever has more has changes that the realm has not
 (above all the home before, which could not ship them): these are `stray`, and a whole sync puts the home's in their
-place. So a realm is never a mixture of two.
+place. So a realm is never a mixture of two. What a region says and does as the home of a realm that is none here is
+passed by, and that is noted: if the realm turns out to be one after all, all that the region has comes anew.
 """
 
-from collections.abc import Callable, Iterator
-from itertools import pairwise
+from collections.abc import Callable, Collection, Iterator
 
 from msgspec.structs import replace
 
@@ -18,7 +18,7 @@ from dwd.namespace import outbox, region_rows
 from dwd.namespace.realms import goes_on, inhabitants, recorded, settle, with_settings
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm
-from dwd.namespace.sessions import WITH_AWAITED_SYNCS, all_nodes_are, forget_undone
+from dwd.namespace.sessions import WITH_AWAITED_SYNCS, WITH_MIXTURES, all_nodes_are, forget_undone
 from dwd.namespace.state import State
 
 _LOOKED_AT_MAX = 4096  # rows of our outbox; if there are more, some of them will be of the realm
@@ -30,15 +30,25 @@ def hear(state: State, index: LogIndex, op: PutRealm) -> bool:
     if known is None and op.epoch == 1:
         _begin(state, index, op)
     elif known is not None and (not known.root or (op.epoch, op.home) < (known.epoch, known.home)):
-        return True  # it is over
-    elif known is not None and goes_on(op, known):
+        pass  # it is over
+    elif known is not None and _goes_on(state, op, known):
         region_rows.put_realm(state, with_settings(state, op, known))
     elif _is_behind(state, op):
         tear(state, op.home, seen(state))
         return False
     elif known is not None:
         return _change(state, index, op, known, ((op.home, index),))
+    _pass_by(state, op.home, op.id)
     return True
+
+
+def _pass_by(state: State, home: RegionId, realm: RealmId) -> None:
+    """Note who takes itself for the home of a realm, if that is none here."""
+    known, region = region_rows.realms(state).get(realm), region_rows.find_region(state, home)
+    if (known is not None and known.root) or region is None or home == state.volume.region:
+        return
+    if realm not in region.passed and _are_all_new(state):
+        region_rows.put_region(state, replace(region, changed=state.index, passed=(*region.passed, realm)))
 
 
 def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRealm, ...]) -> None:
@@ -49,6 +59,9 @@ def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[Pu
         _dissolve_unknown(state, origin, told)
     else:
         _hear_all(state, origin, index, told)
+    for op in told:
+        if op.home == origin:
+            _pass_by(state, origin, op.id)
     for one in region_rows.realms(state).values():
         if one.merges and one.id not in merged:
             copy_all(state, one.home)  # we lack what it was when it became active-active
@@ -57,6 +70,11 @@ def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[Pu
 def _dissolves_as_told(state: State) -> bool:
     """An older node takes every realm for a stray that it has heard of since it parted, and would write other rows."""
     return all_nodes_are(state, WITH_AWAITED_SYNCS)
+
+
+def _are_all_new(state: State) -> bool:
+    """An older node knows none of the rules of ADR 14, decision 10, and would write other rows."""
+    return all_nodes_are(state, WITH_MIXTURES)
 
 
 def _dissolve_unknown(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> None:
@@ -71,26 +89,27 @@ def _dissolve_unknown(state: State, origin: RegionId, told: tuple[PutRealm, ...]
         op = by_id.get(realm.id)
         is_its = op is not None and (op.epoch, op.home) == (realm.epoch, realm.home) and realm.home == origin
         if is_its and realm.root and realm.stray is not None:
-            _dissolve(state, realm, is_known)
+            dissolve(state, realm, is_known)
 
 
 def _hear_all(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRealm, ...]) -> None:
-    by_id = {op.id: op for op in told}
+    by_id, before = {op.id: op for op in told}, dict(region_rows.realms(state))
     for op in told:
         known = region_rows.realms(state).get(op.id)
         if known is None or not known.root:
-            if op.root and not _is_stray(state, op, by_id):
+            is_just_gone = known is not None and known.home != origin and op.id in before and before[op.id].root
+            if op.root and not (is_just_gone and _are_all_new(state)) and not _is_stray(state, op, by_id):
                 _learn(state, origin, index, op)
-        elif op.home != state.volume.region and goes_on(op, known):
+                _doubt_others(state, origin, op, told)
+        elif op.home != state.volume.region and _goes_on(state, op, known):
             if op.epoch > known.epoch or op.home == origin:
                 region_rows.put_realm(state, with_settings(state, op, known))
         elif op.home != state.volume.region and (op.epoch, op.home) > (known.epoch, known.home):
             if op.home == origin:
                 _change(state, index, op, known, ((origin, index),))
                 continue
-            had = seen(
-                state
-            )  # the new home's own word has not come, and what we have of the old one is no more kept up
+            # The new home's own word has not come, and what we have of the old one is no more kept up.
+            had = seen(state)
             _change(state, LogIndex(0), op, known, had)
             tear(state, op.home, had)
 
@@ -100,7 +119,7 @@ def _is_stray(state: State, op: PutRealm, told: dict[RealmId, PutRealm]) -> bool
     above = told.get(op.above)
     for _ in told:
         known = None if above is None else region_rows.realms(state).get(above.id)
-        if above is not None and known is not None:
+        if above is not None and known is not None and (known.root or not _are_all_new(state)):
             return (known.epoch, known.home) > (above.epoch, above.home)
         above = None if above is None else told.get(above.above)
     return True
@@ -108,12 +127,25 @@ def _is_stray(state: State, op: PutRealm, told: dict[RealmId, PutRealm]) -> bool
 
 def doubted(state: State) -> tuple[RealmId, ...]:
     """Realms that the whole sync of a new home may dissolve yet: nobody is to learn of them from us."""
+    known = region_rows.realms(state)
+    pairs = ((one, known[one.above].stray) for one in known.values() if one.id != ROOT_REALM and one.above in known)
+    return tuple(one.id for one, stray in pairs if one.root and stray is not None and one.made > stray)
 
-    def is_doubted(realm: RealmRecord) -> bool:
-        way = pairwise((realm, *_above(state, realm)))
-        return any(above.stray is not None and one.made > above.stray for one, above in way)
 
-    return tuple(one.id for one in region_rows.realms(state).values() if one.root and is_doubted(one))
+def believed(
+    state: State, origin: RegionId, told: tuple[PutRealm, ...], doubts: Collection[RealmId]
+) -> tuple[PutRealm, ...]:
+    """Of what a region tells: not a realm that it doubts and we do not have, nor what lies in such a one.
+
+    Its own are told as dissolved, so that it is noted that they are passed by.
+    """
+    here = {one.id for one in region_rows.realms(state).values() if one.root}
+    left_out, more = set[RealmId](), set(doubts) - here
+    while more:
+        left_out |= more
+        more = {op.id for op in told if op.above in more} - here - left_out
+    its_own = (replace(op, root=InodeNumber(0)) for op in told if op.id in left_out and op.home == origin)
+    return (*(op for op in told if op.id not in left_out), *its_own)
 
 
 def left_over(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> list[RealmId]:
@@ -147,19 +179,20 @@ def abandoned(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> lis
     """Realms that we have from a region that has dissolved them: its whole sync would pass their changes by.
 
     Until the home above them has said whether it knows them, ours stay a moment, which can be taken over. There is
-    nothing to wait for if that home is the one that tells.
+    nothing to wait for if that home is the one that tells, and has not lost.
     """
     known, gone = region_rows.realms(state), {op.id for op in told if not op.root}
-    its_own = {op.id for op in told if op.root and op.home == origin}
+    claims = (op for op in told if op.root and op.home == origin and op.id in known)
+    its_own = {op.id for op in claims if (op.epoch, op.home) >= (known[op.id].epoch, known[op.id].home)}
 
     def is_open(realm: RealmRecord) -> bool:
-        above = next((one for one in _above(state, realm) if one.id not in gone), known[ROOT_REALM])
+        above = next((one for one in outwards(state, realm) if one.id not in gone), known[ROOT_REALM])
         return above.id not in its_own
 
     return [one for one in known.values() if one.root and one.home == origin and one.id in gone and is_open(one)]
 
 
-def _above(state: State, realm: RealmRecord) -> Iterator[RealmRecord]:
+def outwards(state: State, realm: RealmRecord) -> Iterator[RealmRecord]:
     """Those that it lies in, from the nearest on."""
     known = region_rows.realms(state)
     for _ in known:
@@ -182,6 +215,22 @@ def _learn(state: State, origin: RegionId, index: LogIndex, op: PutRealm) -> Non
         tear(state, op.home, ())
 
 
+def _doubt_others(state: State, origin: RegionId, op: PutRealm, told: tuple[PutRealm, ...]) -> None:
+    """A realm was learnt by a whole sync, and not in its order: what we have beside it may not fit."""
+    if not _are_all_new(state):
+        return
+    known = region_rows.realms(state)
+    for inner in (known[one.id] for one in told if one.above == op.id and one.id in known and known[one.id].root):
+        region_rows.put_realm(state, replace(inner, changed=state.index, above=op.id))
+    above = known.get(op.above)
+    if above is not None and above.home not in {origin, state.volume.region}:
+        tear(state, above.home, seen(state))  # in what we have of that one the directory may be elsewhere, or nowhere
+    for one in [one for one in region_rows.regions(state) if op.id in one.passed]:
+        rest = tuple(realm for realm in one.passed if realm != op.id)
+        region_rows.put_region(state, replace(one, changed=state.index, passed=rest))
+        tear(state, one.id, ())  # it may be a later home than the one that is told
+
+
 def _is_behind(state: State, op: PutRealm) -> bool:
     """Whether we lack something of the home before that the new one had."""
     if op.former == state.volume.region:
@@ -196,6 +245,8 @@ def _begin(state: State, index: LogIndex, op: PutRealm) -> None:
     above = None if root is None else region_rows.realms(state).get(root.realm)
     if root is None or above is None or above.home != op.home or op.epoch != 1:
         return
+    if above.id != op.above and _are_all_new(state):
+        return  # it has dissolved the one that we take it for the home of
     try:
         settle(state, inhabitants(state, root), op.id)
     except NamespaceRefusal:
@@ -208,8 +259,10 @@ def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, bas
     """Another home. `basis`: what we have of it for certain, if we had the realm from the same one as it had."""
     parted, is_mixture = _parted(state, op, known), region_rows.is_copied(state, known)
     stray = parted if known.stray is None or parted is None else min(parted, known.stray)
-    ours = known.home == op.former == state.volume.region
+    ours = _follows(state, op, known) and op.former == state.volume.region
     realm = replace(recorded(state, op), reached=index, made=known.made, stray=stray, strays_are_ours=ours)
+    if _are_all_new(state):
+        realm = replace(realm, above=known.above)  # the new home may not have heard of one that was made around it
     region_rows.put_realm(state, realm)
     _forget_copied(state, op.home)
     if known.merges and is_mixture:
@@ -221,9 +274,24 @@ def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, bas
     if ours:
         forget_undone(state, realm.id, stray)
     if ours or not _dissolves_as_told(state):
-        _dissolve(state, realm, lambda one: one.made <= stray)
-    tear(state, op.home, basis if known.home == op.former and not is_mixture else ())
+        dissolve(state, realm, lambda one: one.made <= stray)
+    tear(state, op.home, basis if _follows(state, op, known) and not is_mixture else ())
     return False
+
+
+def _follows(state: State, op: PutRealm, known: RealmRecord) -> bool:
+    """Whether it was taken from the home that we know, and not from another time in which that one was the home.
+
+    Only votes pass epochs over.
+    """
+    is_next = op.epoch == known.epoch + 1 or (op.epoch > known.epoch and bool(op.voters or known.voters))
+    return known.home == op.former and (is_next or not _are_all_new(state))
+
+
+def _goes_on(state: State, op: PutRealm, known: RealmRecord) -> bool:
+    """Two mixtures that one region has taken over differ in nothing but their epochs."""
+    is_another = op.former == op.home and op.epoch != known.epoch and not op.voters
+    return goes_on(op, known) and not (is_another and _are_all_new(state))
 
 
 def _forget_copied(state: State, home: RegionId) -> None:
@@ -233,7 +301,7 @@ def _forget_copied(state: State, home: RegionId) -> None:
         region_rows.put_region(state, replace(known, changed=state.index, copied=()))
 
 
-def _dissolve(state: State, realm: RealmRecord, stays: Callable[[RealmRecord], bool]) -> None:
+def dissolve(state: State, realm: RealmRecord, stays: Callable[[RealmRecord], bool]) -> None:
     """A realm in there that does not stay is as stray as all else: the new home knows it as part of its own."""
     for one in list(region_rows.realms(state).values()):
         if one.above != realm.id or one.id == realm.id or not one.root:
@@ -243,7 +311,8 @@ def _dissolve(state: State, realm: RealmRecord, stays: Callable[[RealmRecord], b
             continue
         gone = replace(realm, id=one.id, root=InodeNumber(0), closed=True, above=realm.id, made=one.made)
         region_rows.put_realm(state, gone)
-        _dissolve(state, gone, stays)
+        _pass_by(state, one.home, one.id)
+        dissolve(state, gone, stays)
 
 
 def whole(state: State, realm: RealmRecord) -> RealmId:
@@ -261,10 +330,10 @@ def _parted(state: State, op: PutRealm, known: RealmRecord) -> LogIndex | None:
     me, forked = state.volume.region, op.forked
     if known.merges:
         return None  # whoever made them, they find their places
-    if known.home == op.former == me:
+    if _follows(state, op, known) and op.former == me:
         return forked if _changed_since(state, op.id, forked) else None
     former = region_rows.find_region(state, op.former)
-    if known.home != op.former:
+    if not _follows(state, op, known):
         forked = min(forked, known.forked) if known.former == op.former else LogIndex(0)
     elif known.reached <= forked and not (former is not None and former.torn):
         return None

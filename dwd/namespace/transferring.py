@@ -2,8 +2,8 @@
 
 Rules: rows are put, not changed: applied twice they are the same. What is ours of an inode stays ours: its protection,
 its read level, where its bytes are. Between the first and the last of one sync the realms of that region are a mixture
-here: nothing of its outbox is applied to them, and nobody takes one of them over. Active-active realms go on by their
-changes meanwhile, unless these cannot bring them (region_rows.is_copied).
+here: nothing of its outbox is applied to them, and none is taken over but by force (mixtures.py). Active-active
+realms go on by their changes meanwhile, unless these cannot bring them (region_rows.is_copied).
 """
 
 import errno
@@ -20,6 +20,7 @@ from dwd.namespace.commands import Transfer
 from dwd.namespace.epochs import check_epoch
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
+from dwd.namespace.region_commands import TakeMixture
 from dwd.namespace.state import State
 from dwd.namespace.tree import check_kind
 
@@ -40,13 +41,13 @@ def transfer(state: State, op: Transfer) -> Done:
     if not op.through and _has_of_the_removed(state, op):
         taking_over.copy_all(state, op.region)
     for row in op.inodes:
-        _put_inode(state, row)
+        put_inode(state, row)
     for contest in op.contests:
         merge_rows.put_contest(state, contest)
     for number, name, value in op.xattrs:
         _put_xattr(state, number, name, value)
     for parent, name, number in op.entries:
-        _put_entry(state, parent, name, number)
+        put_entry(state, parent, name, number)
     _put_data(state, op)
     orphans = tuple(number for number in op.removed if _remove(state, number))
     _note(state, op)
@@ -66,21 +67,27 @@ def _check(state: State, op: Transfer) -> None:
     check_epoch(state, segment)
     if segment is not None and state.names_segment(segment.id):
         raise NamespaceRefusal(errno.EEXIST)
+    coming = {row.number for row in op.inodes}
+    if any(contest.number not in coming for contest in op.contests):
+        raise NamespaceRefusal(errno.EINVAL)
+    check_rows(state, op)
+
+
+def check_rows(state: State, op: Transfer | TakeMixture) -> None:
+    """Raises NamespaceRefusal: an inode cannot be so, or a name leads nowhere."""
     for row in op.inodes:
         check_kind(row.mode, row.target)
         known = state.find_inode(row.number)
         if row.size > FILE_BYTES_MAX or (known is not None and known.kind != row.kind):
             raise NamespaceRefusal(errno.EINVAL)
     coming = {row.number for row in op.inodes}
-    if any(contest.number not in coming for contest in op.contests):
-        raise NamespaceRefusal(errno.EINVAL)
     for parent, _, number in op.entries:
         for needed in (parent, number) if number else ():
             if needed not in coming and state.find_inode(needed) is None:
                 raise NamespaceRefusal(errno.ENOENT)
 
 
-def _put_inode(state: State, row: Inode) -> None:
+def put_inode(state: State, row: Inode) -> None:
     """Everything that users see of it, but for names and bytes."""
     known = state.find_inode(row.number)
     if known is None:
@@ -102,7 +109,7 @@ def _put_xattr(state: State, number: InodeNumber, name: bytes, value: bytes | No
         state.put_xattr(number, name, value)
 
 
-def _put_entry(state: State, parent: InodeNumber, name: bytes, number: InodeNumber) -> None:
+def put_entry(state: State, parent: InodeNumber, name: bytes, number: InodeNumber) -> None:
     """Let a name lead where it leads there; what is new here has its directory's policies."""
     there = state.find_entry(parent, name)
     if there is not None:

@@ -15,6 +15,7 @@ from dwd.model.ids import SessionId
 from dwd.model.inode import Inode
 from dwd.namespace.commands import OpenSession, Operation, Replicate, Shipped, StoreData, Transfer
 from dwd.namespace.outcomes import Done
+from dwd.namespace.region_commands import TakeMixture
 from dwd.wire.checks import check_file, check_operation
 from dwd.wire.messages import Mutation
 from dwd.wire.peer_messages import Forward, PeerReply, PeerRequest
@@ -111,6 +112,8 @@ def _check_operation(operation: Operation) -> None:
             if operation.data is not None:
                 _check_operation(operation.data)
             _check_numbers(replace(operation, data=None, inodes=tuple(map(_timeless, operation.inodes))))
+        case TakeMixture():
+            _check_numbers(replace(operation, inodes=tuple(map(_timeless, operation.inodes))))
         case _:
             _check_numbers(operation)
 

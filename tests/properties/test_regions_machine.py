@@ -30,11 +30,11 @@ from dwd.namespace.commands import (
     StoreData,
     Unlink,
 )
-from dwd.namespace.realms import may_change, next_realm, shown
+from dwd.namespace.realms import is_mixture, may_change, next_realm, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm
 from dwd.namespace.sync_receiving import catch_up
-from tests.unit.namespace.sites import Site, cursor, descended, drive, enter, found, parcel, ship, sync
+from tests.unit.namespace.sites import Site, cursor, descended, drive, enter, found, parcel, ship, sync, take_mixtures
 from tests.unit.namespace.volume import DIRECTORY, FILE, LINK
 
 NAMES = st.sampled_from([b"a", b"b", b"c"])
@@ -212,6 +212,14 @@ class Regions(RuleBasedStateMachine):
         realm = realms[which % len(realms)]
         self.change(site, replace(shown(realm), home=here.region, epoch=realm.epoch + (realm.home != here.region)))
 
+    @rule(site=SITES, which=st.integers(0, 9), steps=st.sampled_from([1, 99, 99]))
+    def force(self, site: int, which: int, steps: int) -> None:
+        """Take a mixture over, or all if that is asked for; it may be broken off."""
+        here = self.sites[site]
+        mixed = [one for one in region_rows.realms(here.state).values() if one.root and is_mixture(here.state, one)]
+        if mixed and not take_mixtures(here, [mixed[which % len(mixed)]], steps):
+            take_mixtures(here, mixed, steps)
+
     @rule(site=SITES, node=NODES, closed=st.booleans())
     def realm(self, site: int, node: int, closed: bool) -> None:
         """Make one of an empty directory; or close one, or open it again."""
@@ -261,12 +269,17 @@ class Regions(RuleBasedStateMachine):
                 site.check()
 
     def do_as_refusals_say(self) -> None:
-        """A realm that its home has given up is taken over where it is a moment."""
+        """A realm that its home has given up is taken over where it is listed, by force if need be."""
         for one, two in permutations(self.sites, 2):
             for realm in [its for its in region_rows.realms(one.state).values() if its.root and its.home == two.region]:
                 there = region_rows.realms(two.state).get(realm.id)
-                if there is not None and not there.root:
-                    one.outcome(replace(shown(realm), home=one.region, epoch=realm.epoch + 1))
+                if there is None or there.root or region_rows.realms(one.state)[realm.id].home != two.region:
+                    continue
+                if not is_mixture(one.state, realm):
+                    one.do(replace(shown(realm), home=one.region, epoch=realm.epoch + 1))
+                elif not take_mixtures(one, [realm]):
+                    every = region_rows.realms(one.state).values()
+                    take_mixtures(one, [its for its in every if its.root and is_mixture(one.state, its)])
 
     def settle(self) -> None:
         """Everything is brought everywhere."""

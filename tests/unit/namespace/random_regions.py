@@ -37,6 +37,7 @@ from dwd.namespace.region_commands import (
     SettleChanges,
     SettleConflict,
     SpendToken,
+    TakeMixture,
     Uncover,
 )
 from tests.unit.namespace.volume import DIRECTORY, FILE, Volume
@@ -66,6 +67,7 @@ def region_operations(volume: Volume, draw: random.Random) -> list[Operation]:
         SettleChanges(),
         MergeByName(),
         AwaitSync(region),
+        TakeMixture(((realm, epoch),), takes=draw.random() < 0.5),
         Uncover(RealmId(0), volume.state.index, volume.segment(b"x"), (Placed(number, 0, 1, 0),)),
         SettleConflict(number),
         SpendToken(draw.choice([b"1", b"2", b"3"]) * 32, draw.choice([b"a", b"b"])),
@@ -102,7 +104,7 @@ def _transfer(volume: Volume, draw: random.Random, region: RegionId, after: LogI
         region,
         LogIndex(after + 5),
         draw.choice([InodeNumber(0), number, EVERY_INODE, EVERY_INODE]),
-        () if known is None else (replace(known, uid=77),),
+        () if known is None or not known.links else (replace(known, uid=77),),  # no orphan is ever sent
         holes=((number, 3, 9),),
         realms=(put,),
     )

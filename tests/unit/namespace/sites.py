@@ -6,19 +6,22 @@ from typing import TypeAlias
 import attrs
 from msgspec.structs import replace
 
+from dwd.model.errors import RegionRefused
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId, VolumeId
 from dwd.model.region import RealmId, RegionId, RegionStanding
-from dwd.namespace import keys, merkle, outbox, records, region_rows, regions, sync_descending, sync_sending
+from dwd.namespace import keys, merkle, mixtures, outbox, records, region_rows, regions, sync_descending, sync_sending
 from dwd.namespace.commands import FileData, MakeNode, Operation, Replicate, Shipped, StoreData, Transfer
 from dwd.namespace.comparing import realms_of
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.realms import shown
+from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Acked, EnterRegions, FoundRegions, PutRegion
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_descending import Silent
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import Answer, Differing, Doubts, Fetch, Merge, Piece, Step, catch_up
+from dwd.services.regions.regions import standing_so
 from tests.unit.namespace.volume import Volume
 
 GROUP = b"g" * 16
@@ -215,3 +218,20 @@ def drive(
                 answer = None
                 site.do(step)
     return False
+
+
+def take_mixtures(site: Site, realms: list[RealmRecord], steps: int = 1 << 30) -> bool:
+    """As `dwd region promote --force` does, or so many of its commands. False: it is refused."""
+    try:
+        mixtures.check(site.state, realms)
+    except RegionRefused:
+        return False
+    homes = [one for one in region_rows.regions(site.state) if one.id in {realm.home for realm in realms}]
+    for home in homes:
+        site.do(replace(standing_so(home, RegionStanding.PAUSED), seen=None))
+    site.do(mixtures.opening(realms))
+    for command in mixtures.commands(site.state, realms, lambda _: None)[:steps]:
+        site.do(command)
+    for home in homes:
+        site.do(replace(standing_so(home, RegionStanding.ACTIVE), seen=None))
+    return True

@@ -101,6 +101,7 @@ from dwd.namespace.region_commands import (
     SettleChanges,
     SettleConflict,
     SpendToken,
+    TakeMixture,
     Uncover,
 )
 from dwd.namespace.whiteouts import LeaveWhiteout
@@ -211,6 +212,12 @@ OPERATIONS: list[Operation] = [
     MergeByName(),
     Uncover(RealmId(17), LogIndex(8), SEGMENT, (Placed(FILE, 4096, 200, 100),)),
     AwaitSync(RegionId(2)),
+    TakeMixture(
+        ((RealmId(17), 3),),
+        (Inode(LogIndex(9), FILE, 0o100644, 1, 0, 0, 5, 6, 7),),
+        ((PARENT, b"a", FILE),),
+        takes=True,
+    ),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
@@ -293,6 +300,13 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
         ),
         records.REGION,
     ),  # type: ignore[dict-item]
+    "R-passed": (
+        RegionRecord(
+            *(LogIndex(9), RegionId(2), "west", (), VolumeId(GROUP), b"", RegionStanding.ACTIVE, False, 5),
+            passed=(RealmId(17),),
+        ),
+        records.REGION,
+    ),  # type: ignore[dict-item]
     "H": (
         RealmRecord(
             LogIndex(9),
@@ -341,7 +355,7 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden = pinned("commands_v1.17.txt")
+    golden = pinned("commands_v1.18.txt")
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:
@@ -361,7 +375,7 @@ def test_outcomes_have_not_changed() -> None:
 
 def test_records_have_not_changed() -> None:
     """Every value of every table can be read for ever."""
-    golden = pinned("records_v1.11.txt")
+    golden = pinned("records_v1.12.txt")
     assert golden.keys() == RECORDS.keys()
     for name, (record, layout) in RECORDS.items():
         assert layout.encode(record) == golden[name]

@@ -32,7 +32,7 @@ def test_what_was_written_before_is_read() -> None:
         if isinstance(record, RealmRecord):
             record = replace(record, voters=(), former_voters=(), ended=0, promised=0, promised_to=0, renewed=0)
         assert layout.decode(raw) == record
-    for name, raw in pinned("records_v1.6.txt").items():
+    for name, raw in (*pinned("records_v1.6.txt").items(), *pinned("records_v1.11.txt").items()):
         record, layout = RECORDS[name]
         assert layout.decode(raw) == record
 
@@ -60,3 +60,5 @@ def test_what_differs_from_before() -> None:
     assert differing("records_v1.9.txt", "records_v1.10.txt") == {"w", "F"}
     assert differing("commands_v1.16.txt", "commands_v1.17.txt") == {"AwaitSync"}
     assert differing("records_v1.10.txt", "records_v1.11.txt") == {"y"}
+    assert differing("records_v1.11.txt", "records_v1.12.txt") == {"R", "R-limited", "R-passed"}
+    assert differing("commands_v1.17.txt", "commands_v1.18.txt") == {"TakeMixture"}

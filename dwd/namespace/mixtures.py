@@ -1,0 +1,264 @@
+"""Take over realms of which a whole sync has left a mixture, when that sync can never end (ADR 14, decision 9).
+
+Rules: no inode goes. Names that cannot be do; what has none gets one at the top of its realm, and only its owner may
+use it, for the directory that guarded it is not known. Counts and parents are made to fit. The realm then parts from
+all that any other region has: it is said to be taken from this region itself, at index 0, so each takes all that it has
+for strays and gets everything anew. Until it is taken it stays a mixture, and a sync may still end that.
+"""
+
+import errno
+import stat
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import count, islice, pairwise
+from typing import Final
+
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal, RegionRefused
+from dwd.model.ids import ROOT, InodeNumber, LogIndex
+from dwd.model.inode import Inode
+from dwd.model.region import ROOT_REALM, RealmId, RegionStanding
+from dwd.namespace import keys, outbox, records, region_rows, transferring
+from dwd.namespace.outcomes import Done
+from dwd.namespace.realms import is_mixture, recorded, shown
+from dwd.namespace.records import RealmRecord
+from dwd.namespace.region_commands import TakeMixture
+from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
+from dwd.namespace.state import State
+from dwd.namespace.taking_over import dissolve, outwards, tear, whole
+
+NAMELESS: Final = "lost+found-"  # and its number
+_LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
+_OF_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+_NO_NAME: Final = InodeNumber(0)
+
+
+def take(state: State, op: TakeMixture) -> Done:
+    """Raises NamespaceRefusal(ESTALE): one is no such mixture any more, or a sync of its home may be putting rows."""
+    known = region_rows.realms(state)
+    taken = {number: known[number] for number, epoch in op.realms if _may_be_taken(state, known.get(number), epoch)}
+    if len(taken) != len(op.realms) or (op.takes and len(taken) != 1):
+        raise NamespaceRefusal(errno.ESTALE)
+    changed = (*(row.number for row in op.inodes), *(parent for parent, _, _ in op.entries))
+    if any(one and one.links and _realm_of(state, one) not in taken for one in map(state.find_inode, changed)):
+        raise NamespaceRefusal(errno.ESTALE)
+    transferring.check_rows(state, op)
+    void = _void(state, taken)
+    for realm in taken.values():
+        tear(state, realm.home, ())  # if its sync goes on after all, no index says which rows are as they are there
+        dissolve(state, known[realm.id], lambda one: one.id not in void)
+    for row in op.inodes:
+        transferring.put_inode(state, row)
+    for parent, name, number in op.entries:
+        transferring.put_entry(state, parent, name, number)
+    if op.takes:
+        _become_home(state, *taken.values())
+    return Done()
+
+
+def _may_be_taken(state: State, realm: RealmRecord | None, epoch: int) -> bool:
+    if realm is None or not realm.root or realm.epoch != epoch or realm.merges or region_rows.is_witness(state):
+        return False
+    home = region_rows.find_region(state, realm.home)
+    return home is not None and home.standing is not RegionStanding.ACTIVE and is_mixture(state, realm)
+
+
+def _void(state: State, taken: Collection[RealmId]) -> set[RealmId]:
+    """Those in the taken ones that are dissolved, each with all in it.
+
+    So it is when its directory has not come; and when two homes have each made a realm of it, or of one in it.
+    """
+    live = [one for one in region_rows.realms(state).values() if one.root]
+    ways = {one.id: [one.id, *(above.id for above in outwards(state, one))] for one in live}
+    void = {one.id for one in live if not _has_come(state, one) and _above(state, one) in taken}
+    for twin in _twins(state):
+        void.update(islice((inner for inner, above in pairwise(ways[twin]) if above in taken), 1))
+    return {one.id for one in live if void.intersection(ways[one.id])}
+
+
+def _twins(state: State) -> set[RealmId]:
+    live = [one for one in region_rows.realms(state).values() if one.root]
+    roots = Counter(one.root for one in live)
+    return {one.id for one in live if roots[one.root] > 1}
+
+
+def _has_come(state: State, realm: RealmRecord) -> bool:
+    root = state.find_inode(realm.root)
+    return root is not None and root.links > 0
+
+
+def opening(realms: Sequence[RealmRecord]) -> TakeMixture:
+    """The first command. Some of these may be dissolved by it."""
+    return TakeMixture(tuple((one.id, one.epoch) for one in realms))
+
+
+def _realm_of(state: State, inode: Inode) -> RealmId:
+    """What was dissolved is part of the one above it; of one that is not known here, the root's."""
+    known = region_rows.realms(state)
+    return whole(state, known.get(inode.realm, known[ROOT_REALM]))
+
+
+def _become_home(state: State, realm: RealmRecord) -> None:
+    me = state.volume.region
+    for one in list(region_rows.realms(state).values()):
+        if not one.root and whole(state, one) == realm.id:
+            region_rows.put_realm(state, replace(one, changed=state.index, stray=None, strays_are_ours=False))
+    said = replace(shown(realm), home=me, epoch=realm.epoch + 1, closed=False, voters=(), former=me, forked=LogIndex(0))
+    region_rows.put_realm(state, replace(recorded(state, said), reached=state.index, made=realm.made))
+    outbox.append(state, said, realm.id)
+
+
+def check(state: State, realms: Sequence[RealmRecord]) -> None:
+    """Raises RegionRefused: these mixtures cannot be taken over, not by force either."""
+    if not all_nodes_are(state, WITH_MIXTURES):
+        raise RegionRefused(
+            "a node here may be too old to take a mixture over: start every node of this region with this version, or "
+            "remove it"
+        )
+    if merging := [one.id for one in realms if one.merges]:
+        raise RegionRefused(
+            f"realm {merging[0]} is or was active-active, and its first copy is not whole here: promote another "
+            "region, or copy its files to a new directory. --path takes the others over"
+        )
+    known, taken = region_rows.realms(state), {one.id for one in realms}
+    pairs = [{one.id, _above(state, one)} for one in known.values() if one.root]
+    beside = (known[one] for pair in pairs if pair & taken for one in pair - taken)
+    twins, void = _twins(state), _void(state, taken)
+    unsound = (one for one in realms if one.id not in void and (one.id in twins or not _has_come(state, one)))
+    if any(is_mixture(state, one) and not one.merges for one in beside) or any(unsound):
+        raise RegionRefused(  # which file is in which of them is not known
+            "a directory in it or around it, which has a home of its own, has not all come either: wait for that, or "
+            "take everything over, without --path"
+        )
+
+
+def _above(state: State, realm: RealmRecord) -> RealmId:
+    known = region_rows.realms(state)
+    return whole(state, known.get(realm.above, known[ROOT_REALM]))
+
+
+def commands(state: State, realms: Sequence[RealmRecord], beat: Callable[[int], None]) -> list[TakeMixture]:
+    """All that is to be logged behind the opening. Give this a snapshot; memory grows with the inodes of these."""
+    realms = [one for one in realms if region_rows.realms(state)[one.id].root]
+    tree = _Tree(state, realms, beat)
+    tree.grow()
+    empty, step = opening(realms), _LOGGED_AT_ONCE
+    rows, names = list(tree.rows()), tree.names
+    return [
+        *(replace(empty, inodes=tuple(rows[at : at + step])) for at in range(0, len(rows), step)),
+        *(replace(empty, entries=tuple(names[at : at + step])) for at in range(0, len(names), step)),
+        *(TakeMixture((one,), takes=True) for one in empty.realms),
+    ]
+
+
+class _Tree:
+    """What is reached from the roots of some realms, each directory once; and then all the rest."""
+
+    def __init__(self, state: State, realms: Sequence[RealmRecord], beat: Callable[[int], None]) -> None:
+        self._state = state
+        self._beat = beat
+        self._taken = {one.id: one for one in realms}
+        self._roots = {one.root: one for one in region_rows.realms(state).values() if one.root}
+        self._inodes: dict[InodeNumber, Inode] = {}  # that are ours to mend
+        self._realms: dict[InodeNumber, RealmId] = {}  # of those that were reached
+        self._parents: dict[InodeNumber, InodeNumber] = {}  # of directories that have a name
+        self._links: Counter[InodeNumber] = Counter()  # a file's names; the directories in a directory
+        self._sizes: Counter[InodeNumber] = Counter()
+        self.names: list[tuple[InodeNumber, bytes, InodeNumber]] = []  # that go, and come
+
+    def grow(self) -> None:
+        """Until all has its place."""
+        state = self._state
+        for _, raw in state.store.range(*keys.table(b"I")):
+            self._beat(0)
+            inode = records.INODE.decode(raw)
+            if inode.links and self._is_ours(inode):
+                self._inodes[inode.number] = inode
+        for realm in self._taken.values():
+            self._walk(realm.root, realm.id)
+        for root, realm in self._roots.items():
+            if root != ROOT and root not in self._parents and _above(state, realm) in self._taken:
+                self._name_root(realm)
+        rest = [one for one in self._inodes.values() if one.number not in self._realms]
+        below = {number for one in rest for _, number in self._entries(one.number)}
+        for inode in sorted(rest, key=lambda one: (one.number in below, not one.is_directory)):  # else it is a cycle
+            if inode.number not in self._realms:
+                self._adopt(inode, self._taken[_realm_of(state, inode)])
+
+    def _is_ours(self, inode: Inode) -> bool:
+        realm = self._roots.get(inode.number)
+        return (_realm_of(self._state, inode) if realm is None else realm.id) in self._taken
+
+    def _directory(self, number: InodeNumber) -> Inode:
+        """In the place of one that has not come."""
+        now = self._state.volume.clock
+        return Inode(LogIndex(0), number, stat.S_IFDIR | stat.S_IRWXU, 2, 0, 0, now, now, now)
+
+    def _entries(self, directory: InodeNumber) -> Iterator[tuple[bytes, InodeNumber]]:
+        for key, raw in self._state.store.range(*keys.rows_of(b"D", directory)):
+            self._beat(0)
+            yield keys.entry_name(key), records.ENTRY.decode(raw).number
+
+    def _walk(self, top: InodeNumber, realm: RealmId) -> None:
+        self._realms[top], waiting = realm, [top]
+        while waiting:
+            directory = waiting.pop()
+            for name, number in self._entries(directory):
+                if not self._may_name(directory, number):
+                    self.names.append((directory, name, _NO_NAME))
+                    continue
+                self._count(directory, number)
+                if number not in self._realms and number not in self._roots:
+                    self._realms[number] = realm
+                    waiting.append(number)
+
+    def _may_name(self, directory: InodeNumber, number: InodeNumber) -> bool:
+        """A directory has one name, and a file all its names in one realm. The root of a realm stays where it is."""
+        realm = self._realms[directory]
+        if number in self._parents or number == ROOT:
+            return False
+        if number in self._roots and number not in self._inodes:
+            root = self._state.find_inode(number)
+            return root is not None and root.parent == directory
+        if number in self._roots:
+            return _above(self._state, self._roots[number]) == realm
+        return number in self._inodes and self._realms.get(number, realm) == realm
+
+    def _count(self, directory: InodeNumber, number: InodeNumber) -> None:
+        self._sizes[directory] += 1
+        if number in self._roots or self._inodes[number].is_directory:
+            self._parents[number] = directory
+            self._links[directory] += 1
+        else:
+            self._links[number] += 1
+
+    def _name(self, directory: InodeNumber, number: InodeNumber) -> None:
+        names = (f"{NAMELESS}{number}{'+' * more}".encode() for more in count())
+        free = next(name for name in names if self._state.find_entry(directory, name) is None)
+        self.names.append((directory, free, number))
+        self._count(directory, number)
+
+    def _adopt(self, inode: Inode, realm: RealmRecord) -> None:
+        self._inodes[inode.number] = inode if inode.is_symlink else replace(inode, mode=inode.mode & ~_OF_OTHERS)
+        self._name(realm.root, inode.number)
+        self._walk(inode.number, realm.id)
+
+    def _name_root(self, realm: RealmRecord) -> None:
+        """In the directory that its row says: that may be another home's, and not ours to change."""
+        above, parent = self._taken[_above(self._state, realm)], self._state.inode(realm.root).parent
+        known = self._state.find_inode(parent)
+        if parent not in self._realms and (parent in self._inodes or known is None or not known.links):
+            self._adopt(self._inodes.get(parent) or self._directory(parent), above)
+        if realm.root not in self._parents:
+            self._name(parent if self._realms.get(parent) == above.id else above.root, realm.root)
+
+    def rows(self) -> Iterator[Inode]:
+        """Those that are not as they have to be."""
+        for number, inode in self._inodes.items():
+            row = replace(inode, realm=self._realms[number], links=self._links[number])
+            if inode.is_directory:
+                parent = self._parents.get(number, inode.parent)
+                row = replace(row, links=2 + row.links, size=self._sizes[number], parent=parent)
+            if row != self._state.find_inode(number):
+                yield row
