@@ -144,7 +144,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     pacing = Pacing(metadata.state, SystemClock())
     syncing = strays, Descending(snapshots, strays.keep_differing).differing
     replicating = Replicating(metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds)
-    realms = RealmSettings(regions, peering.regions)
+    realms = RealmSettings(regions, peering.regions, snapshots)
     levels = Levels(metadata.state, BootClock(), target)
     mounts.is_lag_bounded = target.is_bound
     sessions = SessionsOfOthers(metadata, peering.regions)

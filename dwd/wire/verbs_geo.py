@@ -13,8 +13,10 @@ class PromoteRequest(Request, frozen=True, kw_only=True):
 
     region: Annotated[str, argument("this region, by name or id, to be sure that it is the one that was meant")] = ""
     path: Annotated[str, option("only this directory and all below it; everything unless given", PathKind.VOLUME)] = ""
-    force: Annotated[bool, option("also what fails over by itself, or misses bytes that were acknowledged")] = False
-    dry_run: Annotated[bool, option("say what it would take over, and do nothing")] = False
+    force: Annotated[bool, option("also what fails over by itself, lacks what was acknowledged, or is a mixture")] = (
+        False
+    )
+    dry_run: Annotated[bool, option("say what it would take over, or why not, and do nothing")] = False
 
 
 class GeoListRequest(Request, frozen=True, kw_only=True):

@@ -69,7 +69,8 @@ def test_who_lacks_what_a_quorum_acknowledged_is_not_promoted(sites: Callable[[s
     home.unmount()
     home.kill()
     far.serve()
-    assert "region near has changes of home" in far.ask("region promote", check=False)["error"]["message"]
+    for dry in (("--dry-run",), ()):
+        assert "region near has changes of home" in far.ask("region promote", *dry, check=False)["error"]["message"]
     assert far.ask("geo ls")["realms"][0]["home"] == "home"
     near.ask("region promote")
     there = far.mount()

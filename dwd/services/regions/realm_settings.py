@@ -1,9 +1,7 @@
 """Which region is the home of what, and how changes of it are taken: as an operator asks for it.
 
-Rules: the home speaks for a realm, and whoever takes its place. Where the home can be asked it takes no more changes
-first, and the new one waits until it has all there are: nothing is lost or parts. Where it cannot, the new one goes on
-from what it has, and what it never had is kept at the old one when that comes back. A home that closed a realm for
-nobody takes changes again after a while.
+Rules: the home speaks for a realm, and whoever takes its place (promoting.py). A home that closed a realm for nobody
+takes changes again after a while.
 """
 
 import errno
@@ -16,24 +14,23 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused
-from dwd.model.ids import ROOT, InodeNumber, LogIndex
+from dwd.model.errors import DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
-from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId
 from dwd.model.shown import shown_name
-from dwd.namespace import missing, outbox, region_rows, taking_over
+from dwd.namespace import outbox, region_rows
 from dwd.namespace.change_effects import LAST_WRITE_WINS, POLICY
 from dwd.namespace.comparing import NAMED_MAX
 from dwd.namespace.contested import MANUAL
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
 from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.region_commands import PutRealm, TakeMixture
 from dwd.ports import RegionCalls
-from dwd.services.regions.inheriting import Heir
-from dwd.services.regions.promised_bytes import may_be_elsewhere
-from dwd.services.regions.region_descending import ask
+from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions.promoting import Promotion
 from dwd.services.regions.regions import Regions, told
 from dwd.services.upkeep.questions import volume_path
 from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmClosed
@@ -41,7 +38,6 @@ from dwd.wire.reports_regions import GeoLevelName, GeoModeName, PromoteReport, R
 
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 5.0
-_COMES_S_MAX: Final = 60.0  # refuse: we are too far behind to take over without a pause that users notice
 _KNOWN_S_MAX: Final = 15.0  # until regions that have just joined know each other
 CLOSED_S_MAX: Final = 90.0  # longer than that: nobody took over
 _KEEP_BOTH: Final = b"keep-both"
@@ -63,6 +59,7 @@ class RealmSettings:
 
     regions: Regions
     calls: RegionCalls
+    snapshots: Snapshots
     _closed: dict[RealmId, float] = attrs.field(factory=dict, init=False)  # since when, as far as was looked
 
     @property
@@ -165,7 +162,7 @@ class RealmSettings:
         if realm.home != self.regions.me:
             raise RegionRefused(f"region {self._name(realm.home)} is its home: say that there")
 
-    async def _put(self, realm: PutRealm) -> None:
+    async def _put(self, realm: PutRealm | TakeMixture) -> None:
         try:
             await self.regions.metadata.perform(realm)
         except NamespaceRefusal as refusal:
@@ -233,9 +230,9 @@ class RealmSettings:
         Raises:
             NothingToDo: it is already.
             Refusal: another region was named: it is that one which takes over.
-            RegionRefused: what is here is a mixture, for a whole sync is under way; or this region is a witness; or
-                the path has no home of its own; or most regions decide, or another one may have acknowledged bytes
-                or changes that are missing here, and `force` does not waive that.
+            RegionRefused: this region is a witness; or the path has no home of its own; or what is here is a mixture,
+                most regions decide, or another one has taken over or may have acknowledged bytes or changes that are
+                missing here, and `force` does not waive that.
             Overloaded: the home goes on, and there is too much that has not come yet.
         """
         if name and self.regions.find(name).id != self.regions.me:
@@ -250,91 +247,9 @@ class RealmSettings:
             )
         if not wanted:
             raise NothingToDo("this region is the home of that already, or of nothing because there are no regions")
-        if not force and any(one.voters for one in wanted):
-            raise RegionRefused(
-                "most regions decide who is its home: `dwd geo failover PATH off` there ends that. If most of them are "
-                "lost for good, --force takes it over without them"
-            )
-        if not force and any([await may_be_elsewhere(self.regions.metadata.state, one) for one in wanted]):
-            raise RegionRefused(
-                "bytes that may have been acknowledged are missing here (`dwd fsck` names the files): wait, or promote "
-                "a region that has them. --force takes over without them, and the others may lose theirs"
-            )
-        wanted.sort(key=lambda one: one.level is not GeoLevel.QUORUM)  # what may be refused comes before any is taken
-        warnings = [] if dry_run else [await self._take_over(one, force=force) for one in wanted]
-        if missing.files_after(self.regions.metadata.state, InodeNumber(0), 1):
-            warnings.append("some bytes of files have not come here, and cannot be read: `dwd fsck` names the files")
-        rows = tuple(self._rows([self._realms[one.id] for one in wanted]))
-        return PromoteReport(realms=rows, dry_run=dry_run, warning="; ".join(dict.fromkeys(filter(None, warnings))))
-
-    async def _take_over(self, realm: RealmRecord, *, force: bool) -> str:
-        """Returns what whoever asked should know."""
-        try:
-            self._check_followed(realm.home)
-            closed, _ = await self.calls.ask(realm.home, CloseRealm(realm.id, realm.epoch), _ANSWER_S_MAX)
-        except Overloaded:
-            raise
-        except DwError as failure:
-            warning = (
-                f"region {self._name(realm.home)}, its home, was not asked: {failure}. What it had not shipped is kept "
-                "there, in `unshipped` of its data folder, when it is back"
-            )
-            await self._inherit(realm)
-            if realm.level is GeoLevel.QUORUM and not (force or realm.merges):
-                warning += await self._check_foremost(realm.home)
-            _log.warning("this region takes over realm %d: %s", realm.id, warning)
-        else:
-            if not isinstance(closed, RealmClosed):
-                raise BadRequest(f"region {realm.home} answers {type(closed).__name__}")
-            await self._until_here(realm.home, closed.upto)
-            warning = ""
-        now = self._realms[realm.id]
-        await self._put(replace(shown(now), home=self.regions.me, epoch=now.epoch + 1, closed=False, voters=()))
-        return warning
-
-    async def _inherit(self, realm: RealmRecord) -> None:
-        """What was acknowledged by the word of a witness may be nowhere else."""
-        if any(one.home == realm.home and one.level >= GeoLevel.QUORUM for one in self._realms.values()):
-            metadata = self.regions.metadata
-            others = [one.id for one in region_rows.regions(metadata.state)]
-            await Heir(metadata, self.calls, realm.home).inherit(others, passing=True)
-
-    async def _check_foremost(self, home: RegionId) -> str:
-        """What was acknowledged at level Quorum is in most regions, not in each. Returns who could not be asked.
-
-        Raises RegionRefused: another has more of that home.
-        """
-        state, unasked = self.regions.metadata.state, ""
-        for other in [
-            one for one in region_rows.regions(state) if one.has_data and one.id not in {home, self.regions.me}
-        ]:
-            try:
-                answer = await ask(self.calls, other.id, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
-            except DwError as failure:
-                unasked += f"; region {other.name} may have acknowledged changes that are not here: {failure}"
-                continue
-            if dict(answer.look.moment.position).get(home, 0) > dict(taking_over.seen(state)).get(home, 0):
-                raise RegionRefused(
-                    f"region {other.name} has changes of {self._name(home)} that have not come here, and may have been "
-                    "acknowledged at level quorum: promote that one. --force takes over without them"
-                )
-        return unasked
-
-    def _check_followed(self, home: RegionId) -> None:
-        """If it were asked it would take no more changes, and its last ones would never come: nobody could write."""
-        record = region_rows.find_region(self.regions.metadata.state, home)
-        if record is not None and record.standing is not RegionStanding.ACTIVE:
-            raise RegionRefused("it is paused here" if record.is_present else "it was removed here")
-
-    async def _until_here(self, home: RegionId, upto: LogIndex) -> None:
-        state = self.regions.metadata.state
-        with trio.move_on_after(_COMES_S_MAX):
-            while True:
-                record = region_rows.find_region(state, home)
-                if record is not None and record.applied >= upto:
-                    return
-                await trio.sleep(0.02)
-        raise Overloaded(f"what region {self._name(home)} has shipped is not here in {_COMES_S_MAX:.0f} s: ask later")
+        warning = await Promotion(self.regions, self.calls, self.snapshots, self._put, force, dry_run).run(wanted)
+        rows = tuple(self._rows([self._realms[one.id] for one in wanted if self._realms[one.id].root]))
+        return PromoteReport(realms=rows, dry_run=dry_run, warning=warning)
 
     async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
         """Another region is about to take over: from now on nothing is taken here.

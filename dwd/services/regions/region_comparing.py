@@ -2,7 +2,9 @@
 
 Rules: nothing stands still for it. What differs is a finding, with paths. Of a realm that has one home a whole sync
 then brings those inodes again, once ours are copied aside; of an active-active one either side may have what the other
-lacks, so nothing is overwritten. A comparison changes nothing: broken off, it says why, and is due again.
+lacks, so nothing is overwritten. So it is when a region takes itself for the home of other realms than we do, for good:
+a whole sync tells who is right, and what is unlike after that is a finding. A comparison changes nothing: broken off,
+it says why, and is due again.
 """
 
 import logging
@@ -14,8 +16,8 @@ import attrs
 import trio
 
 from dwd.model.errors import DwError, NothingToDo, Overloaded, ProtocolMismatch
-from dwd.model.ids import InodeNumber
-from dwd.model.region import RegionId, Seen
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.region import RealmId, RegionId, Seen
 from dwd.model.shown import shown_name
 from dwd.namespace import comparing, merkle, region_rows
 from dwd.namespace.comparing import Look, Moment, Verdict
@@ -24,7 +26,7 @@ from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.region_descending import READING_S_MAX, ask, descend
-from dwd.services.regions.region_pulling import Compared, Progress
+from dwd.services.regions.region_progress import Compared, Progress, Unlike
 from dwd.services.regions.region_syncing import first_failure
 from dwd.services.timing.beats import next_beat
 from dwd.wire.region_messages import (
@@ -44,7 +46,16 @@ _LOOK_S: Final = 10.0
 _ANSWER_S_MAX: Final = 60.0  # for an answer that reads little
 _ARRIVAL_S_MAX: Final = 60.0  # fail: for what one has to come to the other
 _ARRIVAL_LOOK_S: Final = 0.1
+_UNLIKE_S_MAX: Final = 60.0  # for which two may not know the same homes: a promotion is on its way
 _RESTS: Final = 9  # times as long as a comparison took, before the next: a link may come and go all the time
+
+
+class _OtherRealms(NothingToDo):
+    """Only one of the two takes the other region for the home of these."""
+
+    def __init__(self, realms: frozenset[RealmId]) -> None:
+        super().__init__("the two do not know the same directories as that region's yet")
+        self.realms = realms
 
 
 @attrs.define(eq=False)
@@ -92,18 +103,46 @@ class Comparing:
 
     def _is_due(self, region: RegionId, progress: Progress) -> bool:
         state, last = self.metadata.state, progress.compared
-        if (
-            progress.problem
-            or progress.whole
-            or region_rows.is_witness(state)
-            or not comparing.realms_of(state, region)
-        ):
+        record = region_rows.find_region(state, region)
+        if progress.problem or progress.whole or region_rows.is_witness(state) or record is None or record.witness:
             return False
         return last is None or progress.is_to_compare or trio.current_time() - last.when >= _EVERY_S
 
     async def _compare(self, region: RegionId, progress: Progress) -> None:
         if progress.lacking[0] > merkle.FOUND_MAX:
             raise Overloaded(f"{progress.lacking[0]} of its changes have to come first")
+        try:
+            await self._compare_trees(region, progress)
+        except _OtherRealms as unlike:
+            if not await self._mend_realms(region, progress, unlike.realms):
+                raise
+        else:
+            progress.unlike = None
+
+    async def _mend_realms(self, region: RegionId, progress: Progress, realms: frozenset[RealmId]) -> bool:
+        """Have one whole sync, when it has been so for a while. Says whether that is over, and it is a finding."""
+        now = trio.current_time()
+        if progress.unlike is None or progress.unlike.realms != realms:
+            progress.unlike = Unlike(realms, now)
+        if now - progress.unlike.since < _UNLIKE_S_MAX or progress.lacking[0]:
+            return False
+        if not progress.unlike.is_synced:
+            _log.warning("region %d and this one do not agree on the home of realms %s", region, sorted(realms))
+            progress.unlike = attrs.evolve(progress.unlike, is_synced=True)
+            self.mend(region)
+            return False
+        known = region_rows.realms(self.metadata.state)
+        roots = frozenset(known[one].root if one in known and known[one].root else ROOT for one in realms)
+        named = tuple(f"the home of realm {one}" for one in sorted(realms)[: comparing.NAMED_MAX])
+        progress.compared, progress.uncompared, progress.is_to_compare = Compared(now, Verdict(roots), named), "", True
+        return True
+
+    async def _compare_trees(self, region: RegionId, progress: Progress) -> None:
+        if not comparing.realms_of(self.metadata.state, region):  # we may have missed that it is a home
+            there = await ask(self.calls, region, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
+            _check_same_realms(comparing.moment(self.metadata.state, region), there.look.moment)
+            progress.compared, progress.is_to_compare = Compared(trio.current_time(), Verdict(), ()), False
+            return
         descent, began = await self._descend(region)
         verdict = await self._judge(region, descent, began) if descent.found else Verdict()
         if descent.is_cut and not verdict.differing:
@@ -179,5 +218,6 @@ class Comparing:
 
 
 def _check_same_realms(*moments: Moment) -> None:
-    if len({one.realms for one in moments}) > 1:
-        raise NothingToDo("the two do not know the same directories as that region's yet")
+    told = [frozenset(one.realms) for one in moments]
+    if unlike := frozenset.union(*told) - frozenset.intersection(*told):
+        raise _OtherRealms(unlike)

@@ -179,7 +179,7 @@ class RegionLag:
             return row
         came = progress.arrivals
         row = replace(row, arrived=came.count, arrived_in_time=came.in_time, in_time_share=came.share)
-        if not comparing.realms_of(self.regions.metadata.state, RegionId(row.id)):
+        if not (progress.unlike or comparing.realms_of(self.regions.metadata.state, RegionId(row.id))):
             return row
         row, last = replace(row, uncompared=progress.uncompared), progress.compared
         if last is None:

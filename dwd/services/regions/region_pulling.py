@@ -8,7 +8,7 @@ import errno
 import logging
 import math
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -18,17 +18,15 @@ import trio
 from msgspec.structs import replace
 
 from dwd.codec.memory import Buffer
-from dwd.geo.lagging import Arrivals, Staleness
 from dwd.geo.pulling import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Unreachable
-from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
-from dwd.model.region import LagTarget, RealmId, RegionId
+from dwd.model.region import RealmId, RegionId
 from dwd.model.segment import Segment
 from dwd.model.units import MIB, NS_PER_S
 from dwd.namespace import merging, missing, region_rows, witnessing
 from dwd.namespace.commands import FileData, Replicate, Shipped, StoreData
-from dwd.namespace.comparing import Verdict
 from dwd.namespace.policies import effective, strongest
 from dwd.namespace.promising import is_given_up
 from dwd.namespace.records import RegionRecord
@@ -38,6 +36,7 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.known_bytes import KnownBytes
 from dwd.services.regions.promised_bytes import hold_up_word, may_count_elsewhere
+from dwd.services.regions.region_progress import Progress, Unlogged
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.wire.peer_messages import PeerDone
 from dwd.wire.region_messages import AskFeed, Feed, FetchFiles, FetchSegment, SegmentBytes, TellAcked
@@ -58,59 +57,6 @@ _AHEAD: Final = (
     "its clock was more than a minute ahead of ours: set the wrong one right; what it has stamped waits until ours is "
     "there, or until `dwd region remove --force`"
 )
-
-
-@attrs.frozen
-class Unlogged:
-    """What a region gave has come, and our log refuses it."""
-
-    after: LogIndex  # it is over when our cursor is another
-    since: float
-    why: str
-
-
-@attrs.frozen
-class Compared:
-    """A comparison with a region that came to its end."""
-
-    when: float  # trio's
-    verdict: Verdict
-    paths: tuple[str, ...]  # of some of what differs, as people may see them
-    unmended: str = ""  # why ours could not be copied aside, so that no whole sync was asked for
-
-
-@attrs.define
-class Progress:
-    """How it goes with one region, for those who ask. Times are trio's."""
-
-    staleness: Staleness
-    arrivals: Arrivals = attrs.field(factory=lambda: Arrivals(LagTarget().seconds))
-    problem: str = ""  # why nothing comes
-    unlogged: Unlogged | None = None  # the last
-    whole: bool = False  # a whole sync is to come, though the state does not say so
-    awaited: Collection[RegionId] = ()  # its next change waits for changes of these
-    compared: Compared | None = None  # the last time
-    is_to_compare: bool = False  # it was away since, or synced
-    is_just_synced: bool = False  # no comparison was begun since: the next does not wait for a rest to end
-    descents: int = 0  # of whole syncs that were begun since one has ended
-    uncompared: str = ""  # why the last attempt came to nothing
-    pull: Pull | None = None  # the last
-    lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # as hold_up_word() wants it
-    _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer
-
-    @property
-    def lacking(self) -> tuple[int, int]:
-        """Commands and bytes that it has and we lack, as it said last."""
-        sizes = [] if self.pull is None else list(map(bytes_of, self.pull.unlogged))
-        return len(sizes) + self._more[0], sum(sizes) + self._more[1]
-
-    def told(self, feed: Feed, now: float) -> None:
-        """It has answered."""
-        if not (self.problem or self._more[0] or self.pull is None or any(self.pull.unlogged)):
-            self.staleness.since = now  # our question has waited there for this
-        self.problem, self._more = "", (feed.more, feed.more_bytes)
-        if not (feed.more or feed.torn):
-            self.staleness.told(feed.upto, now)
 
 
 @attrs.frozen

@@ -44,6 +44,7 @@ _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 60.0
 _AT_ONCE_MAX: Final = 8  # segments on their way; then the next step waits
 _AGAIN_S: Final = 1.0
+_REST_S_MAX: Final = 30.0  # between two that fail for what does not end by itself: each is a command at the home
 _TRIES_MAX: Final = 300  # of bytes, while the other region cannot be reached; then the sync is broken off
 _DESCENTS_MAX: Final = 3  # each reads all rows in both regions: a sync that is broken off more often goes on without
 _TO_COME: Final = Protection(1, 0)
@@ -84,7 +85,7 @@ class RegionSyncer:
             await self._broken_off(first_failure(failures))
         else:
             self._progress.is_to_compare = self._progress.is_just_synced = True
-            self._progress.descents = 0
+            self._progress.descents, self._progress.rest_s = 0, 0.0
             _log.info("all of region %d is here: what it does from now on follows", region)
         finally:
             await self._remove_unnamed()
@@ -94,7 +95,9 @@ class RegionSyncer:
         if is_news or not self._progress.problem:
             _log.warning("a whole sync of region %d is broken off: %s", self._way.region, failure)
         self._progress.problem = str(failure)
-        await trio.sleep(_AGAIN_S)
+        is_passing = isinstance(failure, Unreachable | Overloaded)
+        self._progress.rest_s = _AGAIN_S if is_passing else min(max(2 * self._progress.rest_s, _AGAIN_S), _REST_S_MAX)
+        await trio.sleep(self._progress.rest_s)
 
     async def _sync(self) -> None:
         while hindrance := self._hindrance():

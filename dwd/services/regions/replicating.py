@@ -20,7 +20,8 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.known_bytes import KnownBytes
 from dwd.services.regions.region_mending import RegionMender
-from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
+from dwd.services.regions.region_progress import Progress
+from dwd.services.regions.region_pulling import RegionPuller, Way
 from dwd.services.regions.region_syncing import Descend, RegionSyncer
 from dwd.services.regions.region_uncovering import Uncovering
 from dwd.services.regions.stray_keeping import StrayKeeping

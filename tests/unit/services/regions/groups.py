@@ -1,15 +1,23 @@
 """Regions for unit tests: the first one of a group, in memory."""
 
-from typing import cast
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, cast
 
 from dwd.model.ids import VolumeId
 from dwd.model.region import RegionId, RegionStanding
 from dwd.namespace.region_commands import FoundRegions, PutRegion
+from dwd.namespace.state import State
+from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.regions import Regions
 from tests.unit.namespace.volume import Volume
 from tests.unit.services.cluster_group import IDENTITY, FakeListening
 from tests.unit.services.stand_ins import DirectMetadata
+
+if TYPE_CHECKING:
+    from dwd.services.metadata.snapshots import Snapshots
 
 ONE, TWO, THREE = RegionId(1), RegionId(2), RegionId(3)
 
@@ -47,3 +55,12 @@ def regions_of(volume: Volume) -> Regions:
     """What decides for a region."""
     metadata = cast("Metadata", AloneMetadata(volume))
     return Regions(IDENTITY, metadata, cast("object", None), FakeListening(), nothing, cast("object", None))  # type: ignore[arg-type]
+
+
+def settings_of(volume: Volume, calls: RegionCalls) -> RealmSettings:
+    """What an operator says of realms there. Nobody else changes it, so it is its own snapshot."""
+
+    async def ask(question: Callable[[State, Callable[[int], None]], object]) -> object:
+        return question(volume.state, lambda _: None)
+
+    return RealmSettings(regions_of(volume), calls, cast("Snapshots", SimpleNamespace(ask=ask)))

@@ -17,7 +17,7 @@ from dwd.model.ids import ROOT, LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
-from dwd.namespace import region_rows
+from dwd.namespace import comparing, region_rows, sync_sending
 from dwd.namespace.commands import Command, MakeNode, Operation, Replicate
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import list_directory
@@ -32,7 +32,8 @@ from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.known_bytes import KnownBytes
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.regions.region_levels import Levels
-from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
+from dwd.services.regions.region_progress import Progress
+from dwd.services.regions.region_pulling import RegionPuller, Way
 from dwd.services.regions.regions import standing_so
 from dwd.services.regions.replicating import Replicating
 from dwd.services.regions.strong_reads import StrongReads
@@ -40,15 +41,21 @@ from dwd.services.segments.segments import Segments
 from dwd.wire.peer_messages import PeerDone, PeerReply
 from dwd.wire.region_messages import (
     AskFeed,
+    AskLeaves,
     AskVote,
     AskWord,
+    BeginSync,
+    CloseRealm,
     ConfirmRead,
     FetchFiles,
     FetchSegment,
+    Leaves,
     RegionRequest,
+    SyncBegun,
     TellAcked,
 )
 from tests.unit.namespace.sites import Site, cursor, enter, found, ship, sync
+from tests.unit.services.regions.groups import settings_of
 from tests.unit.services.stand_ins import DirectMetadata, MemorySegments
 
 
@@ -231,7 +238,7 @@ class Calls:
         if caller is not None and caller.standing is RegionStanding.PAUSED:
             raise NotAMember("it is paused there")
 
-    async def _answer(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:  # noqa: PLR0911 - one line a request
+    async def _answer(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:  # noqa: C901, PLR0911, PLR0912 - one line a request
         match request:
             case TellAcked():
                 await other.feeding.acked(self.sender, request)
@@ -248,6 +255,12 @@ class Calls:
                 return await other.feeding.feed(self.sender, request), b""
             case AskWord():
                 return await other.fail_over.word(self.sender, request), b""
+            case AskLeaves():
+                return Leaves(comparing.look(other.site.state, other.site.region, (), with_paths=False)), b""
+            case CloseRealm():
+                return await settings_of(other.site, other.calls).close(self.sender, request), b""
+            case BeginSync():
+                return SyncBegun(1, sync_sending.begin(other.site.state)), b""
             case AskVote():
                 return await other.fail_over.vote(self.sender, request), b""
             case _:

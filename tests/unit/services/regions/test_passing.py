@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import GeoLevel
-from dwd.namespace import region_rows, witnessing
+from dwd.namespace import region_rows, taking_over, witnessing
 from dwd.namespace.commands import FileData, Replicate, SetAttributes, StoreData
 from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import next_realm, shown
@@ -23,12 +23,11 @@ from dwd.namespace.region_commands import Acked
 from dwd.namespace.state import State
 from dwd.namespace.strays import to_keep
 from dwd.services.regions.inheriting import Heir
-from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_mending import RegionMender
 from tests.unit.namespace.sites import cursor, enter, found, ship
 from tests.unit.namespace.volume import DIRECTORY
-from tests.unit.services.regions.groups import regions_of
+from tests.unit.services.regions.groups import settings_of
 from tests.unit.services.regions.region_world import Region, TrioClock, World, pulling, running
 
 _DOCUMENT: Final = Path(__file__).parents[4] / "docs/OPERATIONS.md"
@@ -167,7 +166,12 @@ async def test_who_is_promoted_by_hand_has_what_the_witness_has(autojump_clock: 
         assert await _write(home, files[b"near"], 0, b"NEW")
         assert await home.make(b"named")
         world.lost = {home.site.region}
-        report = await RealmSettings(regions_of(other.site), other.calls).promote("", "", force=False, dry_run=False)
+        heir, before = Heir(other.metadata, other.calls, home.site.region), other.site.rows()
+        foreseen = await heir.would_reach(world.regions)
+        await settings_of(other.site, other.calls).promote("", "", force=False, dry_run=True)
+        assert other.site.rows() == before
+        report = await settings_of(other.site, other.calls).promote("", "", force=False, dry_run=False)
+        assert foreseen == dict(taking_over.seen(other.site.state))[home.site.region]
         assert other.site.find(b"named", ROOT) is not None
         assert "`dwd fsck` names the files" in report.warning
 

@@ -16,13 +16,12 @@ from dwd.namespace import missing
 from dwd.namespace.commands import FileData, StoreData, Unlink
 from dwd.namespace.outcomes import Done
 from dwd.namespace.passing import passed
-from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.region_mending import RegionMender
 from dwd.wire.peer_checks import check_region_request
 from dwd.wire.peer_messages import encode_peer
 from dwd.wire.region_messages import FetchFiles, decode_region_request
 from tests.unit.namespace.sites import parcel, ship, sync
-from tests.unit.services.regions.groups import regions_of
+from tests.unit.services.regions.groups import settings_of
 from tests.unit.services.regions.region_world import Region, World, pulling, running, three_sites
 
 
@@ -181,7 +180,7 @@ async def test_it_is_promoted_by_force_only_and_fetches_from_the_third(autojump_
         ship(three.home.site, three.whole.site)
         three.ship_without_bytes(three.short)
         three.world.lost.add(three.home.site.region)
-        settings = RealmSettings(regions_of(three.short.site), three.short.calls)
+        settings = settings_of(three.short.site, three.short.calls)
         with pytest.raises(RegionRefused, match="promote a region that has them"):
             await settings.promote("", "", force=False, dry_run=False)
         await settings.promote("", "", force=True, dry_run=False)

@@ -2,12 +2,13 @@
 
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.model.errors import NothingToDo, Overloaded, RegionRefused
+from dwd.model.errors import NothingToDo, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import ROOT_REALM, LagTarget, RegionId, RegionStanding
 from dwd.namespace import outbox, region_rows
@@ -16,9 +17,9 @@ from dwd.namespace.commands import SetXattr
 from dwd.ports import RegionCalls
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.region_lag import RegionLag
-from dwd.wire.region_messages import AskRegions, CloseRealm, KnownRegions
+from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions
 from tests.unit.namespace.volume import DIRECTORY, Volume
-from tests.unit.services.regions.groups import THREE, TWO, group, regions_of
+from tests.unit.services.regions.groups import THREE, TWO, group, regions_of, settings_of
 from tests.unit.services.regions.region_world import TrioClock
 
 if TYPE_CHECKING:
@@ -31,14 +32,16 @@ class Others:
     def __init__(self, deaf: RegionId | None = None) -> None:
         self._deaf = deaf
 
-    async def ask(self, region: RegionId, request: AskRegions, _: float) -> tuple[KnownRegions, bytes]:
-        """Answer who is one."""
+    async def ask(self, region: RegionId, request: AskRegions | AskLeaves, _: float) -> tuple[KnownRegions, bytes]:
+        """Answer who is one, and nothing else."""
+        if isinstance(request, AskLeaves):
+            raise Unreachable("it is away")
         return KnownRegions(tuple(one for one in request.regions if (region, one.id) != (self._deaf, THREE))), b""
 
 
 def settings(volume: Volume, others: Others | None = None) -> RealmSettings:
     """Of the first region."""
-    return RealmSettings(regions_of(volume), cast("RegionCalls", others or Others()))
+    return settings_of(volume, cast("RegionCalls", others or Others()))
 
 
 async def test_fail_over_is_asked_for() -> None:
@@ -115,8 +118,9 @@ async def test_a_home_that_is_not_followed_is_passed_over(standing: RegionStandi
     home = region_rows.find_region(volume.state, TWO)
     assert home is not None
     region_rows.put_region(volume.state, replace(home, standing=standing))
-    nobody = cast("RegionCalls", None)
-    report = await RealmSettings(regions_of(volume), nobody).promote("", "", force=False, dry_run=False)
+    ask = AsyncMock(side_effect=Unreachable("it is away"))
+    report = await settings_of(volume, Mock(ask=ask)).promote("", "", force=False, dry_run=False)
+    assert [call.args[0] for call in ask.call_args_list] == [THREE]
     assert report.realms[0].home == "r1"
     assert f"{standing.name.lower()} here" in report.warning
 

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, patch
 
 import attrs
 import pytest
+import trio
 from trio.testing import MockClock
 
 from dwd.model.errors import RegionRefused, Unreachable
@@ -17,7 +18,7 @@ from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.wire.region_messages import BeginSync, CloseRealm, RealmClosed, SyncBegun
 from tests.unit.namespace.sites import Site, ship, sync
 from tests.unit.namespace.volume import DIRECTORY
-from tests.unit.services.regions.groups import regions_of
+from tests.unit.services.regions.groups import settings_of
 from tests.unit.services.regions.region_world import World, three_sites
 
 
@@ -38,7 +39,7 @@ class Calls:
 
 
 def _settings(site: Site, other: Site) -> RealmSettings:
-    return RealmSettings(regions_of(site), cast("RegionCalls", Calls(site, other)))
+    return settings_of(site, cast("RegionCalls", Calls(site, other)))
 
 
 async def _with_a_realm() -> tuple[Site, Site, Site]:
@@ -64,7 +65,7 @@ async def _promoted_at_once() -> tuple[Site, Site, Site]:
 
 @pytest.mark.parametrize("to_the_home", [True, False])
 async def test_it_is_said_once(to_the_home: bool, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
-    """It is tried each second until somebody acts. Both refusals name the region in which to act."""
+    """It is tried until somebody acts. Both refusals name the region in which to act."""
     home, _, winner = await _promoted_at_once()
     here, there = (home, winner) if to_the_home else (winner, home)
     region = World().add(here)
@@ -102,3 +103,16 @@ async def test_a_node_joins_between_the_news_and_the_sync(autojump_clock: MockCl
         sync(heir, third)
     sync(heir, third)
     assert [one.id for one in region_rows.realms(third.state).values() if one.root] == [ROOT_REALM]
+
+
+async def test_it_is_tried_ever_more_rarely(autojump_clock: MockClock) -> None:
+    """Each try is a command in the log of the other region; but who has acted does not wait for long."""
+    home, _, winner = await _promoted_at_once()
+    world = World(delay_s=lambda *_: 0)
+    world.add(winner)
+    way, rests = world.add(home).way(winner.region), list[float]()
+    for _try in range(8):
+        began = trio.current_time()
+        await RegionSyncer(way, AsyncMock(), AsyncMock()).run()
+        rests.append(trio.current_time() - began)
+    assert rests == [1, 2, 4, 8, 16, 30, 30, 30]

@@ -28,7 +28,8 @@ from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions import stray_keeping
 from dwd.services.regions.region_comparing import Comparing
 from dwd.services.regions.region_descending import Descending
-from dwd.services.regions.region_pulling import Compared, Progress, RegionPuller, Way
+from dwd.services.regions.region_progress import Compared, Progress
+from dwd.services.regions.region_pulling import RegionPuller, Way
 from dwd.services.regions.region_syncing import RegionSyncer
 from dwd.services.regions.region_telling import Telling
 from dwd.services.regions.stray_keeping import StrayKeeping
@@ -54,7 +55,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture(autouse=True)
-def _without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     """The clock would jump while one runs."""
 
     async def at_once(function: Callable[..., object], *arguments: object, **_: object) -> object:
@@ -70,7 +71,7 @@ async def _nothing(*_: object) -> None:
 
 
 @attrs.define(eq=False)
-class _Pair:
+class Pair:
     """A home, a region that compares itself with it, and the calls between them."""
 
     home: State
@@ -171,7 +172,7 @@ async def _each(seconds: float, step: Callable[[], object]) -> AsyncIterator[Non
 async def test_what_differs_in_silence_is_found_and_only_that_travels(autojump_clock: MockClock) -> None:
     """Within the hour; and a comparison follows the sync."""
     home, away, files = divergence.two_alike()
-    pair = _Pair(home.state, away.state)
+    pair = Pair(home.state, away.state)
     await pair.run(60)
     assert [type(one) for one in pair.asked] == [BeginComparing, AskSubtrees, AskSubtrees]
     divergence.other_bytes(away, files[3])
@@ -190,7 +191,7 @@ async def test_what_differs_in_silence_is_found_and_only_that_travels(autojump_c
 async def test_what_a_sync_has_not_mended_is_not_tried_again(autojump_clock: MockClock) -> None:
     """It stays a finding, until something else differs."""
     home, away, files = divergence.two_alike()
-    pair = _Pair(home.state, away.state)
+    pair = Pair(home.state, away.state)
     divergence.another_owner(away, files[0])
     await pair.run(20)
     await pair.sync(home, away)
@@ -207,9 +208,9 @@ async def test_a_comparison_is_broken_off_at_any_question(autojump_clock: MockCl
     for broken in range(5):
         home, away, files = divergence.two_alike()
         divergence.gone(away, files[0])
-        pair = _Pair(home.state, away.state)
+        pair = Pair(home.state, away.state)
 
-        def cut(_: RegionRequest, pair: _Pair = pair, broken: int = broken) -> None:
+        def cut(_: RegionRequest, pair: Pair = pair, broken: int = broken) -> None:
             if len(pair.asked) == broken:
                 raise Unreachable("the wire is cut")
 
@@ -225,7 +226,7 @@ async def test_a_comparison_is_broken_off_at_any_question(autojump_clock: MockCl
 async def test_a_region_that_never_rests_is_compared(autojump_clock: MockClock, seed: int) -> None:
     """It always lacks something. The name of what is to go is in a directory that is left out, and goes too."""
     home, away, files = divergence.two_alike()
-    pair, draw, names = _Pair(home.state, away.state), random.Random(seed), list[bytes]()
+    pair, draw, names = Pair(home.state, away.state), random.Random(seed), list[bytes]()
     extra = divergence.one_too_many(away, ROOT).differing - {ROOT}
 
     def work() -> None:
@@ -253,7 +254,7 @@ async def test_where_all_write_it_is_named_and_nothing_is_overwritten(autojump_c
     draw, odd = random.Random(seed), merging_sites.make(eu, b"odd", 1)
     merging_sites.exchange(three, 1)
     us.state.put_inode(replace(us.state.inode(odd), uid=666))
-    pair = _Pair(eu.state, us.state)
+    pair = Pair(eu.state, us.state)
 
     def work() -> None:
         site, name, now = draw.choice(three), draw.choice([b"a", b"b", b"c"]), round(trio.current_time() * 1000)
@@ -276,7 +277,7 @@ async def test_why_it_is_not_compared_is_said(autojump_clock: MockClock) -> None
     """Changes that do not come; a home that knows no tree."""
     home, away, _ = divergence.two_alike()
     home.make(b"never shipped")
-    pair = _Pair(home.state, away.state)
+    pair = Pair(home.state, away.state)
     await pair.run(100)
     assert pair.progress.uncompared.startswith("changes of region one do not come")
 
@@ -291,7 +292,7 @@ async def test_why_it_is_not_compared_is_said(autojump_clock: MockClock) -> None
 async def test_an_older_region_is_answered_when_all_is_even(autojump_clock: MockClock) -> None:
     """Two are even when they have the same of each other, and of every third."""
     eu, us, _ = three = merging_sites.sites(3)
-    service = _Pair(eu.state, us.state).service(eu.state)
+    service = Pair(eu.state, us.state).service(eu.state)
     for maker, hearer in ((0, 2), (1, 2), (2, 0), (2, 1)):
         merging_sites.make(three[maker], b"%d %d" % (maker, hearer), 1)
         three[hearer].fetch(three[maker], 1)
@@ -305,7 +306,7 @@ async def test_an_older_region_is_answered_when_all_is_even(autojump_clock: Mock
 async def test_it_is_compared_each_hour(autojump_clock: MockClock) -> None:
     """Though nothing has happened."""
     home, away, _ = divergence.two_alike()
-    pair = _Pair(home.state, away.state)
+    pair = Pair(home.state, away.state)
     for seconds, comparisons in ((3500, 1), (200, 2)):
         await pair.run(seconds)
         assert pair.asked.count(BeginComparing()) == comparisons
@@ -314,7 +315,7 @@ async def test_it_is_compared_each_hour(autojump_clock: MockClock) -> None:
 async def test_it_is_compared_after_a_link_has_failed(autojump_clock: MockClock) -> None:
     """When that is there again, and not before."""
     home, away, _ = divergence.two_alike()
-    pair, world = _Pair(home.state, away.state), World()
+    pair, world = Pair(home.state, away.state), World()
     world.add(home)
     way = attrs.evolve(world.add(away).way(home.region), progress=pair.progress)
     async with trio.open_nursery() as nursery:
@@ -329,7 +330,7 @@ async def test_it_is_compared_after_a_link_has_failed(autojump_clock: MockClock)
 async def test_comparisons_rest_though_the_link_comes_and_goes(autojump_clock: MockClock) -> None:
     """Each reads all rows in both regions. Only the one behind a sync does not wait."""
     home, away, _ = divergence.two_alike()
-    pair = _Pair(home.state, away.state, way_s=10)
+    pair = Pair(home.state, away.state, way_s=10)
     async with _each(1, lambda: setattr(pair.progress, "is_to_compare", True)), trio.open_nursery() as nursery:
         nursery.start_soon(pair.run, 250)
         await trio.sleep(150)
@@ -343,7 +344,7 @@ async def test_bytes_that_the_home_cannot_read_hold_nothing_up(autojump_clock: M
     """The next sync ends without them, and the file is still found. If it was only the link, they are asked again."""
     home, away, files = divergence.two_alike()
     divergence.other_bytes(away, files[0])
-    pair, is_lost = _Pair(home.state, away.state), isinstance(failure, SegmentLost)
+    pair, is_lost = Pair(home.state, away.state), isinstance(failure, SegmentLost)
     await pair.run(20)
 
     def fail(request: RegionRequest) -> None:
@@ -365,7 +366,7 @@ async def test_what_a_mending_destroys_is_kept_before(autojump_clock: MockClock,
     home, away, files = divergence.two_alike()
     for plant, number in zip((divergence.gone, divergence.shorter, divergence.another_owner), files, strict=False):
         plant(home, number)
-    pair = _Pair(home.state, away.state)
+    pair = Pair(home.state, away.state)
     pair.keep_in(tmp_path, away)
     await pair.run(20)
     (folder,) = KeptFiles(tmp_path).names()
@@ -384,7 +385,7 @@ async def test_what_cannot_be_kept_is_not_mended_unasked(
     """It is too large, or not all of it is known. The next comparison tries again."""
     home, away, files = divergence.two_alike()
     divergence.gone(home, files[0])
-    pair = _Pair(home.state, away.state)
+    pair = Pair(home.state, away.state)
     pair.keep_in(tmp_path, away)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, bound, 1)
@@ -399,7 +400,7 @@ async def test_a_sync_keeps_what_its_descent_would_destroy(autojump_clock: MockC
     home, away, files = divergence.two_alike()
     for plant, number in zip((divergence.gone, divergence.shorter, divergence.another_owner), files, strict=False):
         plant(home, number)
-    pair, before = _Pair(home.state, away.state), away.view()
+    pair, before = Pair(home.state, away.state), away.view()
     pair.keep_in(tmp_path, away)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(stray_keeping, "_DIFFERING_BYTES_MAX", 1)
@@ -415,7 +416,7 @@ async def test_descents_that_fail_hold_no_sync_up(autojump_clock: MockClock) -> 
     """The region is no mixture meanwhile; the fourth sync lists all inodes, and the one behind it descends again."""
     home, away, files = divergence.two_alike()
     home.write(files[0], 0, b"new")
-    pair, before = _Pair(home.state, away.state), away.rows()
+    pair, before = Pair(home.state, away.state), away.rows()
 
     def cut(request: RegionRequest) -> None:
         if isinstance(request, AskSubtrees):

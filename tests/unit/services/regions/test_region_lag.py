@@ -20,7 +20,7 @@ from dwd.namespace.store_memory import MemoryStore
 from dwd.ports import RegionCalls
 from dwd.services.regions.region_lag import RegionLag
 from dwd.services.regions.region_news import RegionNews
-from dwd.services.regions.region_pulling import Progress
+from dwd.services.regions.region_progress import Progress
 from dwd.services.regions.replicating import Replicating
 from dwd.wire import health
 from dwd.wire.region_messages import KnownRegions

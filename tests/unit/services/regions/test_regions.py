@@ -25,7 +25,8 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_news import RegionNews
-from dwd.services.regions.region_pulling import Progress, RegionPuller, Way
+from dwd.services.regions.region_progress import Progress
+from dwd.services.regions.region_pulling import RegionPuller, Way
 from dwd.services.segments.segments import Segments
 from dwd.wire.admin import failed
 from dwd.wire.peer_messages import PeerDone
