@@ -63,9 +63,10 @@ def moment(state: State, home: RegionId) -> Moment:
     return Moment(state.volume.changed, (*taking_over.seen(state), (state.volume.region, last)), realms_of(state, home))
 
 
-def realms_of(state: State, home: RegionId) -> tuple[RealmId, ...]:
-    """All that a region is the home of."""
-    return tuple(sorted(one.id for one in region_rows.realms(state).values() if one.home == home and one.root))
+def realms_of(state: State, home: RegionId, *, single_home: bool = False) -> tuple[RealmId, ...]:
+    """All that a region is the home of; or only those that were never active-active."""
+    its = (one for one in region_rows.realms(state).values() if one.home == home and one.root)
+    return tuple(sorted(one.id for one in its if not (single_home and one.merges)))
 
 
 def lacking(state: State, home: RegionId, other: Seen) -> list[str]:

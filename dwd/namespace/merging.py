@@ -45,6 +45,11 @@ def has_merging(state: State) -> bool:
     return any(realm.merges for realm in region_rows.realms(state).values())
 
 
+def merging_realms(state: State) -> tuple[RealmId, ...]:
+    """All such realms, of whatever home: one that was so once is so for good."""
+    return tuple(sorted(realm.id for realm in region_rows.realms(state).values() if realm.merges))
+
+
 def merges(state: State, number: RealmId) -> bool:
     """Whether every region may change a realm, or might."""
     realm = region_rows.realms(state).get(number)

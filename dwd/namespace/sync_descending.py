@@ -3,6 +3,7 @@
 Rules: the other's tree is of the very snapshot that the sync is made from, and ours of rows that only this sync will
 change: nothing is on its way, so whatever is found differs. Of that the other says which it has not changed since we
 had it; these differ in silence. Give all of this a state that does not change meanwhile (a snapshot).
+Realms that are or were active-active are in neither tree: they go on by their changes, and the sync passes them by.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -34,16 +35,36 @@ def is_worth_it(state: State, region: RegionId, begun: Begun) -> bool:
 
     Both trees must be of the same realms, which nobody else changes here meanwhile.
     """
-    ours = {(one.id, one.epoch) for one in _realms(state, region)}
+    known = region_rows.realms(state).values()
+    ours = {(one.id, one.epoch) for one in known if one.home == region and one.root}
     told = {(op.id, op.epoch) for op in begun.realms if op.home == region and op.root}
-    all_write = merging.has_merging(state) or any(op.mode is RealmMode.ACTIVE_ACTIVE for op in begun.realms)
-    dissolved = any(not one.root and one.stray is not None for one in region_rows.realms(state).values())
-    is_alike = begun.tree == merkle.VERSION and ours == told
-    return is_alike and bool(ours and _basis(state, region)) and not (all_write or dissolved)
+    dissolved = any(not one.root and one.stray is not None for one in known)
+    is_alike = begun.tree == merkle.VERSION and ours == told and _is_apart_from_merging(state, begun)
+    return is_alike and bool(_realms(state, region) and _basis(state, region)) and not dissolved
+
+
+def _is_apart_from_merging(state: State, begun: Begun) -> bool:
+    """Whether both leave the same realms out, whose rows are not to be copied and whose changes reach into no other.
+
+    They do reach into a realm that lies in one of them, and into the one in which one of them was dissolved: a
+    conflict may move its root, and whoever has not heard yet changes what is in there.
+    """
+    if not merging.has_merging(state):
+        return not any(op.mode is RealmMode.ACTIVE_ACTIVE for op in begun.realms)
+    known = region_rows.realms(state).values()
+    reaches_in = any(not one.root if one.merges else _lies_in_merging(state, one) for one in known)
+    return begun.merging == merging.merging_realms(state) and not (reaches_in or merging.copied_from(state))
+
+
+def _lies_in_merging(state: State, realm: RealmRecord) -> bool:
+    """Its record does not know of a realm around it that we have learnt of by a whole sync."""
+    root = state.find_inode(realm.root)
+    around = realm.above if root is None else region_rows.realm_of(state, root.parent)
+    return merging.merges(state, around)
 
 
 def _realms(state: State, region: RegionId) -> list[RealmRecord]:
-    return [region_rows.realms(state)[one] for one in comparing.realms_of(state, region)]
+    return [region_rows.realms(state)[one] for one in comparing.realms_of(state, region, single_home=True)]
 
 
 def _basis(state: State, region: RegionId) -> Seen:

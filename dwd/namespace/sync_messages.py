@@ -27,6 +27,7 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
     tree: int = 0  # merkle.VERSION of its tree; 0: who tells it is older, and lists every inode whatever is wanted
     lasts: tuple[InodeNumber, ...] = ()  # the highest inode of those that each region has made
     doubted: tuple[RealmId, ...] = ()  # of the realms: the new home of one above them may not know them
+    merging: tuple[RealmId, ...] | None = None  # those that are or were active-active; None: no tree is without them
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):

@@ -71,14 +71,22 @@ class Doubts:
         return Doubts(self.rows - self.content, is_partial=self.is_partial)
 
 
-Footing: TypeAlias = tuple[LogIndex, frozenset[tuple[RealmId, InodeNumber, int, LogIndex | None]]]
+@attrs.frozen
+class Footing:
+    """While this stays as it is, a whole sync copies the same realms, and nothing else changes their rows."""
+
+    cursor: LogIndex
+    realms: frozenset[tuple[RealmId, InodeNumber, int, LogIndex | None]]  # of that region: root, epoch, strays
+    merging: tuple[RealmId, ...]  # of all regions
+    copied_from: frozenset[RegionId]
 
 
 def footing(state: State, region: RegionId) -> Footing:
-    """Our cursor and that region's realms: while these stay as they are, only a whole sync of it changes their rows."""
+    """As it is now."""
     record, realms = region_rows.find_region(state, region), region_rows.realms(state).values()
     its = frozenset((one.id, one.root, one.epoch, one.stray) for one in realms if one.home == region)
-    return LogIndex(0) if record is None else record.applied, its
+    cursor = LogIndex(0) if record is None else record.applied
+    return Footing(cursor, its, merging.merging_realms(state), frozenset(merging.copied_from(state)))
 
 
 @attrs.frozen
@@ -146,7 +154,7 @@ class _CatchUp:
     def steps(self) -> Generator[Step, Answer, None]:
         yield opening(self._state, self._region, self._begun)
         if merging.has_merging(self._state) and self._region not in merging.copied_from(self._state):
-            yield Merge(self._upto)
+            yield from self._merge()
         place: Place = (ROOT, 0)
         while place[0] < EVERY_INODE:
             place = yield from self._copy_some(place)
@@ -155,6 +163,15 @@ class _CatchUp:
             place = yield from self._name_some(place)
         yield from self._remove()
         yield replace(opening(self._state, self._region, self._begun), through=EVERY_INODE)
+
+    def _merge(self) -> Generator[Step, Answer, None]:
+        """It moves the cursor, but the footing holds: no inode of a realm with one home comes or goes by it.
+
+        Bytes may be laid in one, by a write to files of both kinds. Indices say that these have changed.
+        """
+        before = footing(self._state, self._region)
+        yield Merge(self._upto)
+        self._footing = attrs.evolve(before, cursor=self._upto) if self._footing == before else None
 
     # Inodes and bytes
 

@@ -31,8 +31,8 @@ Laid: TypeAlias = Mapping[tuple[InodeNumber, int, int], Sequence[tuple[int, Exte
 def begin(state: State) -> Begun:
     """What the other is told first."""
     realms = tuple(map(shown, region_rows.realms(state).values()))
-    tree = merkle.VERSION, merkle.lasts(state)
-    return Begun(state.volume.changed, realms, taking_over.seen(state), *tree, taking_over.doubted(state))
+    tree, kinds = (merkle.VERSION, merkle.lasts(state)), (taking_over.doubted(state), merging.merging_realms(state))
+    return Begun(state.volume.changed, realms, taking_over.seen(state), *tree, *kinds)
 
 
 def answer(state: State, wanted: Wanted) -> Portion:

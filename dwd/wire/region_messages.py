@@ -177,6 +177,7 @@ class AskSubtrees(msgspec.Struct, frozen=True, array_like=True, tag=59):
     snapshot: int  # the number of the comparison, or of the sync
     spans: tuple[Span, ...]  # none: that was all
     rate: int = 0
+    single_home: bool = False  # of the tree without the realms that SyncBegun has named as merging
 
 
 class AskLeaves(msgspec.Struct, frozen=True, array_like=True, tag=60):

@@ -51,6 +51,7 @@ class Summary:
     healed_s: float = 0.0  # from the last fault until all had crossed
     merkle_roots: dict[str, str] = attrs.field(factory=dict)
     comparisons: int = 0  # that the regions made themselves
+    descents: int = 0  # with which whole syncs began
     acknowledged_bytes: int = 0  # that nobody removed
     unshipped_bytes: int = 0  # of these: kept aside by a home that was replaced
     lost_bytes: int = 0
@@ -134,6 +135,7 @@ class Ordeal:
         self._check_bytes(trees[0])
         logs = "".join(machine.log for region in regions for machine in region.cluster.machines)
         self.summary.comparisons = logs.count("compared with region")
+        self.summary.descents = logs.count("the Merkle trees of region")
         self._violated("the regions found", re.findall(r"compared with region \d+: [1-9].*", logs))
 
     def _check_conflicts(self, region: Region, seen: Tree) -> None:

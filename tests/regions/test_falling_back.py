@@ -18,7 +18,8 @@ _FOLDERS, _FILES = 10, 100  # in each
 _SMALL, _LARGE = 4 * KIB, 16 * MIB
 _FELL_BACK: Final = "does not reach back"
 _SYNCED: Final = "all of region 1 is here"
-_EQUAL: Final = "compared with region 1: 0 inodes differ, 0 changed meanwhile"
+_NONE_DIFFER: Final = "compared with region 1: 0 inodes differ"
+_EQUAL: Final = f"{_NONE_DIFFER}, 0 changed meanwhile"
 
 
 def _short_of_outbox(sites: Callable[[str], Site]) -> Site:
@@ -46,9 +47,9 @@ def even(sites: Callable[[str], Site]) -> tuple[Site, Site]:
     return home, away
 
 
-def _wait_until_compared(away: Site, since: int) -> None:
+def _wait_until_compared(away: Site, since: int, verdict: str = _EQUAL) -> None:
     """A whole sync has ended, and behind it the Merkle trees were equal."""
-    wait_until(lambda: _EQUAL in away.log[since:].partition(_SYNCED)[2], "it is synced, and compared", 60)
+    wait_until(lambda: verdict in away.log[since:].partition(_SYNCED)[2], "it is synced, and compared", 60)
     assert away.log[since:].count(_SYNCED) == 1, "the comparison has found something to mend"
 
 
@@ -107,7 +108,10 @@ def test_only_what_differs_crosses_and_a_cut_loses_little(even: tuple[Site, Site
 
 
 def test_what_is_equal_does_not_cross(sites: Callable[[str], Site]) -> None:
-    """Five files of 20,000 have changed; the comparison behind the sync is counted, too."""
+    """Five files of 20,000 have changed; the comparison behind the sync is counted, too.
+
+    Then again beside an active-active directory, which has changed in the region that was away.
+    """
     home, away = _short_of_outbox(sites), sites("away")
     here = home.mount()
     for folder in range(200):
@@ -119,15 +123,31 @@ def test_what_is_equal_does_not_cross(sites: Callable[[str], Site]) -> None:
     _wait_until_compared(away, 0)
     here, changed = home.mount(), [f"{folder}/7" for folder in range(0, 200, 40)]
 
-    def work() -> None:
+    def work(content: bytes) -> None:
         for name in changed:
-            (here / name).write_bytes(b"changed")
+            (here / name).write_bytes(content)
             (here / name).chmod(0o640)
             os.setxattr(here / name, "user.a", b"b")
 
-    since, before = _away_while(home, away, work)
+    since, before = _away_while(home, away, lambda: work(b"changed"))
     _wait_until_compared(away, since)
     assert _FELL_BACK in away.log[since:]
     assert home.wire.bytes - before < 16 * KIB
     there = away.mount()
     assert {(there / name).read_bytes() for name in changed} == {b"changed"}
+
+    (home.mount() / "shared").mkdir()
+    home.ask("geo mode", "/shared", "active-active")
+    wait_until(lambda: away.ask("geo ls")["realms"][-1]["mode"] == "active-active", "it is known")
+
+    def work_on_both_sides() -> None:
+        work(b"again")
+        (there / "shared/of away").mkdir()
+
+    since, before = _away_while(home, away, work_on_both_sides)
+    _wait_until_compared(away, since, _NONE_DIFFER)  # the new directory may be on its way
+    assert _FELL_BACK in away.log[since:]
+    assert home.wire.bytes - before < 16 * KIB
+    wait_until(lambda: {(there / name).read_bytes() for name in changed} == {b"again"}, "the mount shows it")
+    assert f"and ours differ in {len(changed)} inodes" in away.log[since:]  # none of them is active-active
+    wait_until((home.mount() / "shared/of away").exists, "it has come")

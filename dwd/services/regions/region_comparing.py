@@ -143,7 +143,7 @@ class Comparing:
                 versions = f"its digests are of version {begun.version}, ours of {merkle.VERSION}"
                 raise ProtocolMismatch(f"{versions}: bring the older of the two up to date")
             _check_same_realms(ours, begun.moment)
-            descent = await descend(self.calls, region, state, begun.comparison, begun.lasts)
+            descent = await descend(self.calls, region, state, AskSubtrees(begun.comparison, ()), begun.lasts)
         with suppress(DwError):  # then it gives its snapshot up by itself
             await ask(self.calls, region, AskSubtrees(begun.comparison, ()), Subtrees, _ANSWER_S_MAX)
         return descent, (ours, begun.moment)

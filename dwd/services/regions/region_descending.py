@@ -10,11 +10,12 @@ from typing import Final, TypeVar
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.model.errors import BadRequest, DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.region import RegionId
-from dwd.namespace import comparing, merkle, sync_descending
+from dwd.namespace import comparing, merging, merkle, sync_descending
 from dwd.namespace.comparing import Verdict
 from dwd.namespace.merkle import Descent, Subtree, Tree
 from dwd.namespace.state import State
@@ -42,12 +43,16 @@ async def ask(
 
 
 async def descend(
-    calls: RegionCalls, region: RegionId, state: State, snapshot: int, lasts: Sequence[InodeNumber], rate: int = 0
+    calls: RegionCalls, region: RegionId, state: State, asked: AskSubtrees, lasts: Sequence[InodeNumber]
 ) -> Descent:
-    """To its end, of that region's realms. `state`: a snapshot of ours; `snapshot` and `lasts`: of the other's."""
-    tree, descent = Tree(state, comparing.realms_of(state, region)), Descent((*merkle.lasts(state), *lasts))
+    """To its end, of that region's realms. `state`: a snapshot of ours; `lasts`: of the other's.
+
+    `asked`: every question, but for its spans.
+    """
+    tree = Tree(state, comparing.realms_of(state, region, single_home=asked.single_home))
+    descent = Descent((*merkle.lasts(state), *lasts))
     while spans := descent.question:
-        descent.take(*await _both(calls, region, tree, AskSubtrees(snapshot, spans, rate)))
+        descent.take(*await _both(calls, region, tree, replace(asked, spans=spans)))
     return descent
 
 
@@ -86,7 +91,8 @@ class Descending:
         async with self.snapshots.held() as state:
             if not sync_descending.is_worth_it(state, region, begun.begun):
                 return None
-            descent = await descend(way.calls, region, state, begun.sync, begun.begun.lasts, way.rate())
+            asked = AskSubtrees(begun.sync, (), way.rate(), single_home=merging.has_merging(state))
+            descent = await descend(way.calls, region, state, asked, begun.begun.lasts)
             found = await in_thread(lambda _: sync_descending.differing(state, region, descent))
             if found is None:
                 _log.info("too much differs from region %d for a descent: all its inodes are listed", region)

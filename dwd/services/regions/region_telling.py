@@ -47,6 +47,7 @@ class _Sync:
     stack: ExitStack
     state: State
     tree: merkle.Tree
+    single_home_tree: merkle.Tree
     asked: float
     lock: trio.Lock = attrs.field(factory=trio.Lock)
     is_over: bool = False  # a question that reads every inode is not to keep the next sync waiting
@@ -86,8 +87,9 @@ class Telling:
         await self._end(region)
         stack = ExitStack()
         state = await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
-        tree = merkle.Tree(state, comparing.realms_of(state, state.volume.region))
-        self._syncs[region] = sync = _Sync(secrets.randbits(_SYNC_BITS), stack, state, tree, trio.current_time())
+        me = state.volume.region
+        tree, part = (merkle.Tree(state, comparing.realms_of(state, me, single_home=one)) for one in (False, True))
+        self._syncs[region] = sync = _Sync(secrets.randbits(_SYNC_BITS), stack, state, tree, part, trio.current_time())
         return sync
 
     async def answer(self, region: RegionId, request: AskSync) -> SyncAnswer:
@@ -112,7 +114,7 @@ class Telling:
                 if sync.is_over:
                     raise NothingToDo(_GIVEN_UP)
 
-            return sync.tree.subtrees(request.spans, go_on)
+            return (sync.single_home_tree if request.single_home else sync.tree).subtrees(request.spans, go_on)
 
         found = await self._ask(region, request.snapshot, question)
         if not request.spans and self._is_open(region, request.snapshot):

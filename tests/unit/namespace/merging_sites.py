@@ -33,8 +33,9 @@ from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.survey import survey
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Fetch, Merge, catch_up
+from dwd.namespace.sync_receiving import Answer, Differing, Fetch, Merge, Step, catch_up
 from tests.unit.namespace.compaction import plan_compaction, plan_inline
+from tests.unit.namespace.sites import descended
 
 SEED = 7
 GROUP = bytes(range(16))
@@ -243,14 +244,22 @@ def sites(
 
 def sync(site: Site, origin: Site, now: int) -> None:
     """Have all rows of another region as they are there, with their bytes in segments of our own."""
-    going = catch_up(site.state, origin.number, sync_sending.begin(origin.state))
+    found = descended(origin.state, site)
+    drive(site, origin, now, found[0] if found else None)
+
+
+def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps: int = 1 << 30) -> list[Step]:
+    """So many steps of a whole sync that goes by that descent, or lists all; says which they were."""
+    going = catch_up(site.state, origin.number, sync_sending.begin(origin.state), None, differing)
     answer: Answer = None
-    while True:
+    told: list[Step] = []
+    for _ in range(steps):
         try:
             step = going.send(answer)
         except StopIteration:
-            return
+            break
         answer = None
+        told.append(step)
         match step:
             case Wanted():
                 answer = sync_sending.answer(origin.state, step)
@@ -264,9 +273,10 @@ def sync(site: Site, origin: Site, now: int) -> None:
                 entries = tuple(entry for entry in _shipped(origin, after, 0) if entry.meant is not None)
                 site.replicate(Replicate(origin.number, after, entries, upto), now)
                 if site.cursor(origin) != upto:
-                    return  # something has to come first: it is broken off
+                    break  # something has to come first: it is broken off
             case _:
                 site.do(step, now)
+    return told
 
 
 def exchange(all_sites: list[Site], now: int) -> None:

@@ -1,14 +1,14 @@
 """Several regions in one process: each a volume with a log of its own, and what goes from one to the other by hand."""
 
 from collections.abc import Generator
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 import attrs
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId, VolumeId
 from dwd.model.region import RealmId, RegionId, RegionStanding
-from dwd.namespace import keys, merkle, outbox, records, region_rows, regions, sync_descending, sync_sending
+from dwd.namespace import keys, merging, merkle, outbox, records, region_rows, regions, sync_descending, sync_sending
 from dwd.namespace.commands import FileData, MakeNode, Operation, Replicate, Shipped, StoreData, Transfer
 from dwd.namespace.comparing import realms_of
 from dwd.namespace.outcomes import Outcome
@@ -158,13 +158,19 @@ def copy_of(state: State) -> State:
     return State(store)
 
 
-def descended(snapshot: State, site: Site) -> tuple[Differing, Silent] | None:
+class _Region(Protocol):
+    state: State
+
+
+def descended(snapshot: State, site: _Region) -> tuple[Differing, Silent] | None:
     """What a descent before a whole sync from that snapshot comes to; None: all inodes are to be listed."""
     state, region, begun = site.state, snapshot.volume.region, sync_sending.begin(snapshot)
     if not sync_descending.is_worth_it(state, region, begun):
         return None
     descent = merkle.Descent((*merkle.lasts(state), *begun.lasts))
-    trees = [merkle.Tree(one, realms_of(one, region)) for one in (state, snapshot)]
+    trees = [
+        merkle.Tree(one, realms_of(one, region, single_home=merging.has_merging(state))) for one in (state, snapshot)
+    ]
     while spans := descent.question:
         descent.take(*(tree.subtrees(spans, lambda _: None) for tree in trees))
     differing, wanted = (

@@ -3,13 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import ROOT_REALM, RealmMode, RegionStanding
-from dwd.namespace import region_rows
+from dwd.namespace import region_rows, sync_sending
+from dwd.namespace.commands import FileData, StoreData, Unlink
 from dwd.namespace.realms import next_realm, shown
 from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.sync_descending import is_worth_it
+from dwd.namespace.sync_messages import Wanted
+from dwd.namespace.sync_receiving import Differing
 from tests.unit.namespace import sites as homes
-from tests.unit.namespace.merging_sites import DIRECTORY, Site, exchange, make, quieten, sites, sync, write
+from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, exchange, make, quieten, sites, sync, write
 
 
 def _with_shared() -> tuple[list[Site], InodeNumber]:
@@ -74,6 +78,74 @@ def test_what_a_removed_region_told_only_the_home_is_copied() -> None:
     sync(us, eu, 8)
     eu.do(write(file, 2, b" again"), 9)
     assert _agreed([eu, us])[b"/shared/f"] == b"eu again"
+
+
+def _differing(origin: Site, site: Site) -> Differing:
+    found = homes.descended(origin.state, site)
+    assert found is not None
+    return found[0]
+
+
+def _set_mode(home: Site, root: InodeNumber, mode: RealmMode, now: int) -> None:
+    realm = next(one for one in region_rows.realms(home.state).values() if one.root == root)
+    home.do(replace(shown(realm), mode=mode), now)
+
+
+def test_a_descent_is_of_the_realms_with_one_home_and_outlives_the_merge() -> None:
+    """Also where one write went to files of both kinds; the root of the other realm is always listed."""
+    (eu, us, asia), shared = _with_shared()
+    _, written, gone = (make(eu, name, 3) for name in (b"equal", b"written", b"gone"))
+    both = make(eu, b"f", 3, parent=shared)
+    exchange([eu, us, asia], 3)
+    eu.do(Unlink(ROOT, b"gone"), 4)
+    eu.do(StoreData(None, tuple(FileData(one, (), ((0, b"eu"),)) for one in (both, written))), 5)
+    make(us, b"of us", 6, parent=shared)
+    differing = _differing(eu, us)
+    assert differing.numbers == {ROOT, written, gone}
+    asked = [step for step in drive(us, eu, 7, differing) if isinstance(step, Wanted)]
+    assert [one for step in asked for one in sync_sending.answer(eu.state, step).present] == [ROOT, shared, written]
+    assert _agreed([eu, us, asia])[b"/written"] == b"eu"
+
+
+def test_a_merge_gives_no_footing_back() -> None:
+    """A file that is in neither tree has come between the descent and the first command."""
+    (eu, us, _), _ = _with_shared()
+    brief = make(eu, b"brief", 3)
+    eu.do(Unlink(ROOT, b"brief"), 4)
+    differing = _differing(eu, us)
+    us.fetch(eu, 5, 1)
+    drive(us, eu, 6, differing)
+    assert not us.state.inode(brief).links
+
+
+def test_a_descent_says_nothing_of_active_active_rows_that_are_copied_after_all() -> None:
+    """Only the first command finds that they have to be."""
+    (eu, us, asia), shared = _with_shared()
+    file = make(eu, b"f", 3, parent=shared)
+    exchange([eu, us, asia], 3)
+    asia.do(Unlink(shared, b"f"), 4)
+    eu.fetch(asia, 5)
+    for site in (eu, us):
+        site.do(site.about(asia.number, RegionStanding.REMOVED), 6)
+    drive(us, eu, 7, _differing(eu, us))
+    assert not us.state.inode(file).links
+
+
+def test_where_all_inodes_are_listed_beside_active_active_realms() -> None:
+    """From a home that is older; where it was so for a while, unheard of here; and where a realm lies in one."""
+    (eu, us, _), shared = _with_shared()
+    begun = sync_sending.begin(eu.state)
+    assert is_worth_it(us.state, eu.number, begun)
+    assert not is_worth_it(us.state, eu.number, replace(begun, merging=None))
+    for mode in (RealmMode.ACTIVE_ACTIVE, RealmMode.HOME):
+        _set_mode(eu, ROOT, mode, 3)
+        assert homes.descended(eu.state, us) is None
+    (eu, us, _), shared = _with_shared()
+    _set_mode(eu, shared, RealmMode.HOME, 3)
+    assert homes.descended(eu.state, us) is not None
+    eu.do(PutRealm(next_realm(eu.state), make(eu, b"inner", 4, DIRECTORY, shared), eu.number, 1), 4)
+    us.fetch(eu, 5)
+    assert homes.descended(eu.state, us) is None
 
 
 @pytest.mark.parametrize("steps", range(1, 8))

@@ -164,7 +164,7 @@ def test_a_descent_says_nothing_of_rows_that_have_changed_since() -> None:
 
 
 def test_where_all_inodes_are_listed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From an older region, to an empty one, where too much differs, and where all write."""
+    """From an older region, to an empty one, where too much differs, and where all write of late."""
     home, away, files = two_alike()
     begun = sync_sending.begin(home.state)
     assert sync_descending.is_worth_it(away.state, home.region, begun)

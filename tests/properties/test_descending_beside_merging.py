@@ -1,0 +1,193 @@
+"""Three regions, realms with one home beside active-active ones: a whole sync by a descent does what listing all does.
+
+DWFS_HISTORIES says how many are drawn; with `-s` the test says how many descents they had.
+"""
+
+import copy
+import os
+import random
+from collections import Counter
+from contextlib import suppress
+from typing import Final
+
+import attrs
+from msgspec.structs import replace
+
+from dwd.model.errors import RegionRefused
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.region import RealmMode
+from dwd.namespace import keys, merkle, records, region_rows
+from dwd.namespace.commands import FileData, MakeNode, Reap, StoreData, Unlink
+from dwd.namespace.realms import next_realm, shown
+from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.sync_messages import Wanted
+from dwd.namespace.sync_receiving import Differing, Doubts, Merge, Step
+from tests.unit.namespace.merging_histories import Choose, History
+from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, drive, exchange, make, sites, write
+from tests.unit.namespace.sites import copy_of, descended
+
+_HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "60"))
+_STEPS: Final = 60
+_WHOLE: Final = 1 << 30
+_ENDLESS: Final = {1404, 2731}  # seeds in which a merge never ends, with or without descents (docs/TESTING.md)
+
+
+class _Mixed(History):
+    """The first region is the home of all at first, and all may change /shared. `counts`: what came of the syncs."""
+
+    def __init__(self, choose: Choose, counts: Counter[str]) -> None:
+        super().__init__(choose)
+        self.counts = counts
+        self._written_together: set[InodeNumber] = set()
+        self.sites = first, *_ = sites(3, mode=RealmMode.HOME)
+        for name, mode in ((b"shared", RealmMode.ACTIVE_ACTIVE), (b"owned", RealmMode.HOME), (b"plain", None)):
+            folder = make(first, name, self.now, DIRECTORY)
+            for file in (b"a", b"b"):
+                first.do(write(make(first, file, self.now, parent=folder), 0, b"of old", inline=True), self.now)
+            if mode is not None:
+                first.do(PutRealm(next_realm(first.state), folder, first.number, 1, mode), self.now)
+        exchange(self.sites, self.now)
+
+    def step(self) -> None:
+        """Also between a descent and the first command."""
+        site, origin = self._two()
+        if self.choose(5):
+            self._happen(site, origin)
+        else:
+            self._sync(site, origin)
+
+    def _two(self) -> tuple[Site, Site]:
+        at = self.choose(3)
+        return self.sites[at], self.sites[at - 1 - self.choose(2)]
+
+    def _happen(self, site: Site, other: Site) -> None:
+        self.now += 1 + self.choose(3)
+        kind = self.choose(40)
+        if kind < 6:
+            self._come_and_go(site)
+        elif kind < 24:
+            for _ in range(4):  # most are refused: they are of another home, or of two realms
+                operation = self._operation(site, self._entries(site))
+                self.log.append((site.number, operation))
+                site.outcome(operation, self.now)
+        elif kind < 33:
+            site.fetch(other, self.now, 1 + self.choose(1 + self.choose(16)))
+        elif kind < 35:
+            self._write_two(site)
+        elif kind < 36:
+            site.do(Reap(tuple(site.state.orphans())), self.now)
+        else:
+            site.outcome(self._of_a_realm(site), self.now)
+
+    def _entries(self, site: Site) -> list[tuple[InodeNumber, bytes, InodeNumber, bool]]:
+        """By rows: in a mixture a directory may lie in itself."""
+        rows = ((key, records.ENTRY.decode(raw).number) for key, raw in site.state.store.range(*keys.table(b"D")))
+        found = ((key, site.state.find_inode(number)) for key, number in rows)
+        return [
+            (InodeNumber(keys.number_of(key)), keys.entry_name(key), inode.number, inode.is_directory)
+            for key, inode in found
+            if inode is not None
+        ]
+
+    def _come_and_go(self, site: Site) -> None:
+        """A file that is in no tree, unless only its making has arrived."""
+        folder = self._folder(site)
+        site.outcome(MakeNode(folder, b"brief", site.next_number(), FILE, 0, 0), self.now)
+        site.outcome(Unlink(folder, b"brief"), self.now)
+
+    def _folder(self, site: Site) -> InodeNumber:
+        folders = [ROOT, *(number for _, _, number, is_directory in self._entries(site) if is_directory)]
+        return folders[self.choose(len(folders))]
+
+    def _write_two(self, site: Site) -> None:
+        """They may be of both kinds of realm, as from a mount that has not heard of one."""
+        entries = self._entries(site)
+        numbers = sorted({self.pick(entries)[2] for _ in range(2)})
+        self._written_together.update(numbers)
+        site.outcome(StoreData(None, tuple(FileData(one, (), ((1, b"%d" % self.now),)) for one in numbers)), self.now)
+
+    def _of_a_realm(self, site: Site) -> PutRealm:
+        """It is taken over, gets another mode, or is made: in any other, or around one."""
+        realms = [one for one in region_rows.realms(site.state).values() if one.root]
+        realm, kind = realms[self.choose(len(realms))], self.choose(5)
+        mode = (RealmMode.HOME, RealmMode.ACTIVE_ACTIVE)[self.choose(2)]
+        if kind < 3:
+            return replace(shown(realm), home=site.number, epoch=realm.epoch + (realm.home != site.number))
+        if kind == 3:
+            return replace(shown(realm), mode=mode)
+        return PutRealm(next_realm(site.state), self._folder(site), site.number, 1, mode)
+
+    def _sync(self, site: Site, origin: Site) -> None:
+        """A twin of the region lists all inodes."""
+        if site.is_torn(origin):
+            self._drive(site, origin, None, 1)  # as the daemon does
+        found, descent = self._descend(site, origin), site.index
+        third = next(one for one in self.sites if one not in {site, origin})
+        for _ in range(self.choose(3)):
+            if self.choose(4):
+                self._happen(site, (origin, third)[self.choose(2)])
+            else:
+                self._drive(site, third, None, _WHOLE)
+        steps, twin, cursor = (_WHOLE, _WHOLE, self.choose(12))[self.choose(3)], copy.copy(site), site.cursor(origin)
+        twin.state, late = copy_of(site.state), self._overwritten(site, origin, descent)
+        told = self._drive(site, origin, found, steps)
+        if steps != _WHOLE or site.is_torn(origin):
+            return
+        self.counts["ended"] += 1
+        if found is None or not any(isinstance(step, Wanted) and step.differing is not None for step in told):
+            return
+        self._drive(twin, origin, None, _WHOLE)
+        assert _named(site, late) == _named(twin, late)
+        has_merged = any(isinstance(step, Merge) and step.upto > cursor for step in told)
+        self.counts.update({"by a descent": 1, "behind a merge": has_merged, "that differed": bool(found.numbers)})
+
+    def _descend(self, site: Site, origin: Site) -> Differing | None:
+        """Without what it would mend, which a list does not.
+
+        Rows do differ in silence where a change of a replaced home is merged into a realm that has another by now: a
+        write to files of both kinds, or a change in a directory that it has made active-active.
+        """
+        found = descended(origin.state, site)
+        if found is not None and found[1].doubts.rows:
+            assert _has_new_homes(origin)
+            self.counts["in silence"] += 1
+        return None if found is None else attrs.evolve(found[0], doubts=Doubts())
+
+    def _overwritten(self, site: Site, origin: Site, since: int) -> set[InodeNumber]:
+        """Files that a replaced home may have written behind the descent: a list undoes that if it is not past them."""
+        inodes = map(site.state.find_inode, self._written_together if _has_new_homes(origin) else ())
+        return {one.number for one in inodes if one is not None and one.changed > since}
+
+    def _drive(self, site: Site, origin: Site, differing: Differing | None, steps: int) -> list[Step]:
+        with suppress(RegionRefused):
+            return drive(site, origin, self.now, differing, steps)
+        return []
+
+
+def _has_new_homes(site: Site) -> bool:
+    return any(one.former for one in region_rows.realms(site.state).values())
+
+
+def _named(site: Site, but: set[InodeNumber]) -> dict[InodeNumber, tuple[bytes, bytes]]:
+    """Leaves and bytes of all inodes that claim to have a name."""
+    inodes = merkle.named(site.state, region_rows.realms(site.state), keys.table(b"I"), lambda _: None)
+    return {
+        one.number: (merkle.leaf(site.state, one).digest, site.read(one.number) if one.is_regular else b"")
+        for one in inodes
+        if one.number not in but
+    }
+
+
+def test_a_descent_does_what_a_list_does() -> None:
+    """And there are descents, also with a cursor that active-active changes move."""
+    counts = Counter[str]()
+    for seed in sorted(set(range(_HISTORIES)) - _ENDLESS):
+        history = _Mixed(random.Random(seed).randrange, counts)
+        try:
+            for _ in range(_STEPS):
+                history.step()
+        except Exception as error:
+            error.add_note(f"seed {seed}")
+            raise
+    print(dict(counts))  # noqa: T201 - for who runs the long form
+    assert min(counts["behind a merge"], counts["that differed"]) > _HISTORIES // 2
