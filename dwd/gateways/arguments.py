@@ -7,7 +7,7 @@ What cannot be understood raises Usage and never ends the process.
 
 import argparse
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Final, NoReturn, TypeAlias
 
 import msgspec
 
@@ -33,8 +33,17 @@ class NotConfirmed(Refusal):
 class Parser(argparse.ArgumentParser):
     """A parser that raises instead of ending the process, and guesses no option from its beginning."""
 
-    def __init__(self, prog: str | None = None, **more: Any) -> None:  # noqa: ANN401 - each Python hands down others
-        super().__init__(prog, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False, **more)
+    def __init__(
+        self, prog: str | None = None, *, description: str | None = None, epilog: str | None = None, **_: object
+    ) -> None:
+        """From Python 3.14 on a parser hands more down to those of its commands, which is as by default."""
+        super().__init__(
+            prog,
+            description=description,
+            epilog=epilog,
+            formatter_class=argparse.RawDescriptionHelpFormatter,
+            allow_abbrev=False,
+        )
 
     def error(self, message: str) -> NoReturn:
         """Refuse.
