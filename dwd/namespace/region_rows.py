@@ -13,14 +13,20 @@ from dwd.namespace.state import State
 
 def regions(state: State) -> Iterator[RegionRecord]:
     """All that ever were, this one too, in the order of their ids."""
-    for _, raw in state.store.range(*keys.table(b"R")):
-        yield records.REGION.decode(raw)
+    return iter(_known(state).values())
+
+
+def _known(state: State) -> dict[RegionId, RegionRecord]:
+    """They are few, and every question and word of another region asks for them several times."""
+    if state.known_regions is None:
+        found = (records.REGION.decode(raw) for _, raw in state.store.range(*keys.table(b"R")))
+        state.known_regions = {record.id: record for record in found}
+    return state.known_regions
 
 
 def find_region(state: State, number: RegionId) -> RegionRecord | None:
     """The record of a region, or None."""
-    raw = state.store.get(keys.region(number))
-    return None if raw is None else records.REGION.decode(raw)
+    return _known(state).get(number)
 
 
 def is_witness(state: State) -> bool:
@@ -36,7 +42,8 @@ def has_copy_abroad(state: State) -> bool:
 
 
 def put_region(state: State, record: RegionRecord) -> None:
-    """Keep a region."""
+    """Keep a region. Whoever is going through them goes on with those of before."""
+    state.known_regions = dict(sorted((_known(state) | {record.id: record}).items()))
     state.put(keys.region(record.id), records.REGION.encode(record))
 
 

@@ -14,7 +14,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
-from dwd.model.region import NO_REGION, RealmId
+from dwd.model.region import NO_REGION, RealmId, RegionId
 from dwd.model.segment import Extent, Placed, Segment
 from dwd.namespace import keys, records
 from dwd.namespace.lease_table import LeaseTable
@@ -32,6 +32,7 @@ from dwd.namespace.records import (
     OrphanRecord,
     PolicyRecord,
     RealmRecord,
+    RegionRecord,
     ScrubRecord,
     SessionRecord,
     TokenRecord,
@@ -60,6 +61,7 @@ class State:
         self._converting: set[InodeNumber] | None = None  # derived from table J
         self._bare: dict[InodeNumber, int] = {}  # derived: in front of which offset no extent of an orphan is left
         self.known_realms: dict[RealmId, RealmRecord] | None = None  # derived from table H: see region_rows.py
+        self.known_regions: dict[RegionId, RegionRecord] | None = None  # derived from table R, likewise
         self.known_leases: LeaseTable | None = None  # derived from table s: see leases.py
         self.undo: Undo | None = None  # what the command in hand changes, while it may be taken back: merging.py
         self._entry_key = lru_cache(1)(keys.named)  # a name is looked for, and then it is put or removed
@@ -75,7 +77,7 @@ class State:
         self.known_sessions.clear()
         self._converting = None
         self._bare.clear()
-        self.known_realms = self.known_leases = None
+        self.known_realms = self.known_regions = self.known_leases = None
         self.volume = self._read_volume()
 
     @property

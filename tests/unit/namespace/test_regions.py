@@ -66,6 +66,18 @@ def test_a_volume_without_regions_has_no_outbox(volume: Volume) -> None:
     assert may_change(volume.state, Unlink(ROOT, b"f")) is None
 
 
+def test_regions_are_read_once(pair: tuple[Site, Site], monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is remembered of them is what their rows say."""
+    one, two = pair
+    one.do(Acked(two.region, one.state.index))
+    with monkeypatch.context() as patched:
+        patched.setattr(one.state, "store", None)
+        known = list(region_rows.regions(one.state))
+    one.state.reload()
+    assert one.state.known_regions is None
+    assert list(region_rows.regions(one.state)) == known
+
+
 def test_only_what_users_see_is_shipped() -> None:
     """In the step that applies it; what is refused, or changes nothing, is not there."""
     site = found()
