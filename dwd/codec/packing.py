@@ -21,17 +21,17 @@ _PAYS: Final = 0.9  # of its length, at most
 
 def pack(raw: Buffer) -> bytes | None:
     """A zstd frame of these bytes; None: it would not be much shorter than they are."""
-    if len(raw) < PACK_BYTES_MIN or not _is_promising(memoryview(raw)):
+    if len(raw) < PACK_BYTES_MIN or not is_promising(raw):
         return None
     return _packed(raw)
 
 
-def _is_promising(raw: memoryview) -> bool:
-    """By pieces from all over it, where there is enough to take some from."""
+def is_promising(raw: Buffer) -> bool:
+    """By pieces from all over it, where there is enough to take some from: in a bounded time, however long it is."""
     if len(raw) <= 2 * _SAMPLES * _SAMPLE_BYTES:
         return True
-    step = len(raw) // _SAMPLES
-    return _packed(b"".join(raw[at : at + _SAMPLE_BYTES] for at in range(0, step * _SAMPLES, step))) is not None
+    step, view = len(raw) // _SAMPLES, memoryview(raw)
+    return _packed(b"".join(view[at : at + _SAMPLE_BYTES] for at in range(0, step * _SAMPLES, step))) is not None
 
 
 def _packed(raw: Buffer) -> bytes | None:

@@ -10,6 +10,7 @@ import attrs
 import trio
 
 from dwd.codec.memory import Buffer
+from dwd.codec.packing import is_promising
 from dwd.gateways.peer_frames import PeerFrames
 from dwd.model.errors import DwError
 from dwd.model.ids import VolumeId
@@ -143,6 +144,8 @@ class RegionServing:
     async def _pack(self, body: bytes, payload: Buffer) -> bytes | None:
         if len(body) + len(payload) < PACKED_AT_ONCE_BYTES:
             return pack_reply(body, payload)
+        if not payload and not is_promising(body):  # bytes that go along: to ask takes less time than a thread does
+            return None
         return await trio.to_thread.run_sync(pack_reply, body, payload)
 
     async def _decode(self, body: bytes) -> RegionRequest:

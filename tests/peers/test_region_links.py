@@ -4,11 +4,13 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import attrs
 import pytest
 import trio
 import zstandard
+from trio.testing import assert_no_checkpoints
 
 from dwd.adapters import peer_dialling
 from dwd.adapters.region_links import RegionLinks
@@ -91,6 +93,14 @@ async def test_what_pays_is_packed_both_ways(tmp_path: Path) -> None:
             assert await send(TEXT) < len(TEXT) / 4
             assert len(NOISE) < await send(NOISE) < len(NOISE) * 1.01
             assert await send(b"x" * 40_000) < 2000
+
+
+async def test_noise_that_goes_along_waits_for_no_thread() -> None:
+    """Another region's answer would overtake it meanwhile."""
+    connection = region_serving.RegionServing(Mock(), Mock(), OTHER, peer_messages.PEER_PROTOCOL_MOST)
+    with assert_no_checkpoints():
+        assert await connection._pack(NOISE, b"") is None
+    assert await connection._pack(TEXT, b"") is not None
 
 
 @pytest.mark.parametrize("forwarded", [False, True])
