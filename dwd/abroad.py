@@ -145,9 +145,11 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     syncing = strays, Descending(snapshots, strays.keep_differing).differing
     replicating = Replicating(metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds)
     realms = RealmSettings(regions, peering.regions)
-    levels = Levels(metadata.state, BootClock(), target)
+    levels = Levels(metadata.state, BootClock(), target, lambda: consensus.alone)
     mounts.is_lag_bounded = target.is_bound
     sessions = SessionsOfOthers(metadata, peering.regions)
+    feeding = Feeding(metadata, segments, reader, pacing.rate, lambda: consensus.applied, levels.words)
+    metadata.is_awaited_abroad, segments.on_written = feeding.is_awaited, feeding.written
 
     async def look() -> None:
         await realms.open_again()
@@ -158,7 +160,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         regions,
         news,
         replicating,
-        Feeding(metadata, segments, reader, pacing.rate, lambda: consensus.applied),
+        feeding,
         Telling(consensus, open_snapshot, metadata),
         RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names, news.probes, target),
         realms,

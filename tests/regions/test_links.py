@@ -41,7 +41,7 @@ def test_a_limit_is_held(two: tuple[Site, Site]) -> None:
 
 
 def test_a_copy_does_not_cross(two: tuple[Site, Site]) -> None:
-    """Nor after a restart. A copy with one other byte costs one segment."""
+    """Nor after a restart. A copy with one other byte costs one segment. What does cross waits for nothing else."""
     home, away = two
     here, there = home.mount(), away.mount()
     content = os.urandom(3 * SEGMENT_BYTES_MAX)
@@ -59,6 +59,33 @@ def test_a_copy_does_not_cross(two: tuple[Site, Site]) -> None:
     away.serve()
     there = away.mount()
     assert SEGMENT_BYTES_MAX < crossed_for("third", content[:-1] + bytes([content[-1] ^ 1])) < SEGMENT_BYTES_MAX + MIB
+    _segments_cross_side_by_side(home, away)
+    _awaited_bytes_are_not_read_back(home, away)
+
+
+def _segments_cross_side_by_side(home: Site, away: Site) -> None:
+    """One behind the other, the last would come fifteen round trips after the first."""
+    away.ask("region pause", "home")
+    for number in range(16):
+        durably(home.path / f"segment-{number}", os.urandom(MIB // 8))
+    home.wire.delay_s = 0.15
+    away.ask("region resume", "home")
+    wait_until((away.path / "segment-0").exists, "the first is there")
+    first = time.monotonic()
+    wait_until(lambda: (last := away.path / "segment-15").exists() and last.stat().st_size, "the last is there")
+    assert time.monotonic() - first < 10 * 2 * home.wire.delay_s
+    home.wire.delay_s = 0.0
+    wait_until_same(home.path, away.path)
+
+
+def _awaited_bytes_are_not_read_back(home: Site, away: Site) -> None:
+    """At level quorum they go along from memory."""
+    home.ask("geo level", "/", "quorum")
+    durably(home.path / "small", b"from now on several questions wait")
+    before, content = home.values()["segments.reads"], os.urandom(MIB // 4)
+    durably(home.path / "awaited", content)
+    assert home.values()["segments.reads"] == before
+    assert (away.path / "awaited").read_bytes() == content
 
 
 def test_a_limit_has_its_hours(two: tuple[Site, Site]) -> None:

@@ -47,6 +47,9 @@ class GatheredSyncs(Protocol):
     def sync_beside(self, pump: Callable[[], None]) -> None:
         """Call `pump`, which logs what somebody will want durable: a quick disk syncs it while it is applied."""
 
+    def hurry(self) -> None:
+        """Another region waits until what is logged next is durable: any disk syncs it while it is applied."""
+
 
 class _Patience:
     """A loop that waits for a thread, but not for ever: both agree on whether it was in time."""
@@ -100,6 +103,7 @@ class Durability:
         self._syncing = 0
         self._gathers = False
         self._is_expected = False  # that what is appended next is to be synced
+        self._is_hurried = False  # likewise, and nobody is to wait for that here
         self._beside: _Patience | None = None  # of the sync that was begun for it
         self._applied_at = 0.0  # until then the loop had other things to do than to wait for that one
         self._usual_sync_s = _QUICK_S  # of late
@@ -157,9 +161,15 @@ class Durability:
                 if (result := beside.wait()) is not None:
                     self._synced(result, _nothing)
 
+    def hurry(self) -> None:
+        """As GatheredSyncs."""
+        self._is_hurried = True
+
     def appended(self) -> None:
         """Entries are in the log that count without a sync, and are about to be applied."""
-        if not self._is_expected or self._syncing or not self.is_quick:
+        is_waited_for = self._is_expected and self.is_quick
+        is_hurried, self._is_hurried = self._is_hurried, False
+        if self._syncing or not (is_waited_for or is_hurried):
             return
         begun = threading.Lock()
         begun.acquire()
@@ -168,7 +178,10 @@ class Durability:
             begun.release()
             self._timed_sync()
 
-        self._beside = self._begin_sync(sync, _nothing)
+        if is_waited_for:
+            self._beside = self._begin_sync(sync, _nothing)
+        else:
+            self._start(sync, _nothing)
         begun.acquire(timeout=_QUICK_S)  # else the thread would not get the interpreter's lock until all is applied
 
     def _sync_soon(self) -> None:
@@ -178,13 +191,16 @@ class Durability:
 
     def sync(self, done: Callable[[], None]) -> None:
         """Make all that is in the log durable, in a thread, and call `done` from a later turn; not if it fails."""
+        self._start(self._timed_sync, done)
+
+    def _start(self, sync: Callable[[], None], done: Callable[[], None]) -> None:
         self._syncing += 1
         token = trio.lowlevel.current_trio_token()
 
         def deliver(result: Result[None]) -> None:
             token.run_sync_soon(self._synced, result, done)
 
-        trio.lowlevel.start_thread_soon(self._timed_sync, deliver)
+        trio.lowlevel.start_thread_soon(sync, deliver)
 
     @property
     def is_quick(self) -> bool:

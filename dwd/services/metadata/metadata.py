@@ -5,7 +5,7 @@ ids. In a cluster it is chosen by the node that leads, and an operation goes the
 a session for what it asks for itself, so that this, too, happens once.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 import trio
 from msgspec.structs import replace
@@ -56,6 +56,7 @@ class Metadata:
         self.state = state
         self.early = EarlyWords()
         self.syncs = consensus.syncs
+        self.is_awaited_abroad: Callable[[Iterable[Operation]], bool] = lambda _: False
         self.haste = Haste()
         self.epoch = Epoch(0)
 
@@ -140,6 +141,8 @@ class Metadata:
         Raises:
             NotLeader, Overloaded: none of them is in it.
         """
+        if self.is_awaited_abroad(one.operation for one in asked):
+            self.syncs.hurry()
         self._consensus.propose(list(map(self._command, asked, self._times(len(asked)))), awaited_by)
         if self.early.wanted and (tell := self.early.teller(asked)) is not None:
             self._consensus.own_log.when_written(tell)

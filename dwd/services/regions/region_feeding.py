@@ -29,15 +29,15 @@ from dwd.model.errors import (
     SegmentLost,
     Unreachable,
 )
-from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX
-from dwd.model.region import GeoLevel, RegionId
+from dwd.model.region import NO_REGION, GeoLevel, RegionId
 from dwd.model.segment import Extent, Segment
 from dwd.model.topology import Standing
 from dwd.model.units import MIB
 from dwd.namespace import merging, missing, outbox, passing, region_rows, witnessing
 from dwd.namespace.awaited_segments import find_dead
-from dwd.namespace.commands import Command, Shipped, StoreData
+from dwd.namespace.commands import Command, Operation, Shippable, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.promising import latest
@@ -49,6 +49,8 @@ from dwd.namespace.state import State
 from dwd.namespace.sync_sending import Laid
 from dwd.services.files.reading import FileReader
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.fresh_bytes import FreshBytes
+from dwd.services.regions.held_words import HeldWords
 from dwd.services.segments.segments import Segments
 from dwd.wire.region_messages import (
     FEED_BYTES_MAX,
@@ -114,6 +116,7 @@ class _Stream:
     upto: LogIndex = attrs.field(default=LogIndex(0))  # what it was given
     is_over: bool = False  # another has begun: its questions are not to keep their places
     turn: trio.Lock = attrs.field(factory=trio.Lock)
+    answered: trio.Event | None = None  # the latest answer that was begun is ready, or has failed
 
 
 class Feeding:
@@ -126,19 +129,36 @@ class Feeding:
         reader: FileReader,
         rate: Callable[[RegionId], int],
         applied: Callable[[], LogIndex],
+        words: HeldWords,
     ) -> None:
         """`rate`: bytes a second that may go to a region now; 0: no bound. `applied`: how far the state has our log."""
         self._applied = applied
+        self._words = words
         self._rate = rate
         self._streams: dict[RegionId, _Stream] = {}  # the latest of each
         self._metadata = metadata
         self._segments = segments
         self._reader = reader
+        self._fresh = FreshBytes()
+        self._quickest = NO_REGION  # of those with data, the one that was the first to have something, the last time
         self._news = trio.Event()
 
     def applied(self, _: Command, __: Outcome) -> None:
         """There may be more to give: whoever waits looks, once for all that one turn brought."""
         self._news.set()
+
+    def is_awaited(self, operations: Iterable[Operation]) -> bool:
+        """Whether a question waits that is to be answered with one of these, as soon as that is durable."""
+        return self._is_asked() and any(isinstance(one, Shippable) for one in operations)
+
+    def written(self, segment: SegmentId, payload: Buffer) -> None:
+        """A segment is on our bricks, and may be about to go along with its command."""
+        if len(payload) <= _ALONG_BYTES_MAX and self._is_asked():
+            self._fresh.note(segment, payload)
+
+    def _is_asked(self) -> bool:
+        """Whether a question waits here, and a user may wait for what it is answered."""
+        return any(one.turn.locked() for one in self._streams.values()) and self._are_awaited()
 
     async def feed(self, region: RegionId, request: AskFeed) -> Feed:
         """What follows; if that is nothing, wait for it.
@@ -151,7 +171,6 @@ class Feeding:
             raise BadRequest(f"a region waits for {FEED_WAIT_S_MAX:.0f} s at most, not {request.wait}")
         stream = self._stream(region, request.stream)
         await self._refresh()
-        state = self._metadata.state
         if request.origin:
             return self._witnessed(request)
         if request.after > self._applied():
@@ -159,7 +178,21 @@ class Feeding:
         with trio.move_on_after(request.wait):
             async with stream.turn:
                 await self._until_more(stream, request.after)
-        after = max(request.after, stream.upto)
+                if self._quicker(region) is not None:
+                    await trio.lowlevel.checkpoint()  # that one was woken with us, and begins its answer meanwhile
+        stream.answered = answered = trio.Event()
+        try:
+            feed = await self._answer(region, stream, request)
+        finally:
+            answered.set()
+        quicker = self._quicker(region) if feed.along else None
+        if quicker is not None and quicker.answered is not None:
+            await quicker.answered.wait()
+        return feed
+
+    async def _answer(self, region: RegionId, stream: _Stream, request: AskFeed) -> Feed:
+        """What follows now, once a power cut cannot take it back."""
+        state, after = self._metadata.state, max(request.after, stream.upto)
         if not outbox.reaches_back(state, after):
             return Feed((), state.volume.outbox_after, 0, 0, torn=True)
         entries = tuple(self._entries(after))
@@ -169,9 +202,26 @@ class Feeding:
         hurries = is_free and awaited and not rest.commands
         window = ASKS_MAX if hurries else ASKS_BEHIND if is_free and rest.commands else 1
         along = await self._along(region, entries) if hurries else ()
-        await self._metadata.barrier()
-        feed = Feed(entries, upto, rest.commands, rest.bytes, awaited=awaited, everywhere=outbox.common(state))
+        if not self._metadata.is_durable:  # else all other tasks would have their turn before it leaves
+            await self._metadata.barrier()
+        feed = Feed(entries, upto, rest.commands, rest.bytes, awaited=awaited, everywhere=self._everywhere())
         return replace(feed, after=after, window=window, along=along)
+
+    def _everywhere(self) -> LogIndex:
+        """What all others with data have, as outbox.common() says it once their words are logged."""
+        state = self._metadata.state
+        others = (one for one in region_rows.regions(state) if one.has_data and one.id != state.volume.region)
+        return min(map(self._words.reach, others), default=state.index)
+
+    def _quicker(self, region: RegionId) -> _Stream | None:
+        """Whose answer is to leave before this region's: they share our link, and the quickest makes a quorum.
+
+        Nobody's at level Strong, where the slowest is waited for.
+        """
+        realms = region_rows.realms(self._metadata.state).values()
+        if region == self._quickest or any(one.level is GeoLevel.STRONG for one in realms):
+            return None
+        return self._streams.get(self._quickest)
 
     def _stream(self, region: RegionId, number: int) -> _Stream:
         """A question of none has one of its own."""
@@ -200,9 +250,9 @@ class Feeding:
         found: list[tuple[LogIndex, bytes]] = []
         with trio.move_on_after(_ALONG_S_MAX), suppress(DwError):  # whoever fetches them is told why
             for entry in entries:
-                left -= bytes_of(entry)
-                if left >= 0 and bytes_of(entry) and isinstance(entry.operation, StoreData):
-                    payload = await self._bytes(entry.operation)
+                left, data = left - bytes_of(entry), entry.operation
+                if left >= 0 and isinstance(data, StoreData) and data.segment is not None:
+                    payload = self._fresh.find(data.segment.id) or await self._bytes(data)
                     found += [] if payload is None else [(entry.index, bytes(payload))]
         return tuple(found)
 
@@ -257,9 +307,12 @@ class Feeding:
         record = region_rows.find_region(state, region)
         if record is None or request.index <= record.acked:
             return
+        others = (one for one in region_rows.regions(state) if one.has_data)
+        if record.has_data and all(request.index > self._words.reach(one) for one in others):
+            self._quickest = region
         is_older = record.witness and not request.passes
         index = passing.before_passable(state, record.acked, request.index) if is_older else request.index
-        if index > record.acked:
+        if index > record.acked and (not self._are_awaited() or await self._words.hold(region, index)):
             await self._metadata.perform(Acked(region, index))
         if index < request.index:
             raise Overloaded("the word of a witness of that version counts when the regions with data are as far")

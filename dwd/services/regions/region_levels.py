@@ -7,7 +7,7 @@ fails over it is its voters that count, whatever became of them, and most of the
 lag is bounded, a change of any level waits while one that is older than the bound is in no other region.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final, TypeGuard
 
 import attrs
@@ -30,6 +30,7 @@ from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Acked, PutRegion
 from dwd.namespace.state import State
 from dwd.ports import SteadyClock
+from dwd.services.regions.held_words import HeldWords
 from dwd.services.timing.delays import DELAYS
 
 WAIT_S_MAX: Final = 25.0  # less than a mount waits for an answer
@@ -45,12 +46,17 @@ class Levels:
     state: State
     clock: SteadyClock
     target: LagTarget = attrs.field(factory=LagTarget)
+    is_alone: Callable[[], bool] = lambda: True  # whether this node is its whole region
+    words: HeldWords = attrs.field(init=False)
     _heard: trio.Event = attrs.field(factory=trio.Event, init=False)
     _with_bytes: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last that holds up others
     _followed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last command that was looked at
     _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # up to here some may not have been
     _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # by those that were
     _leases: dict[RealmId, Lease] = attrs.field(factory=dict, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.words = HeldWords(self.is_alone, self._look)
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """A region may have said how far it is, or count no more."""
@@ -219,15 +225,14 @@ class Levels:
         is_strong = realm.level is GeoLevel.STRONG
         if is_leased(realm):
             voters = [one for one in others if one.id in (realm.voters or realm.former_voters)]
-            if not _have(voters, index, with_bytes, strong=False):
+            if not self._have(voters, index, with_bytes, strong=False):
                 return False
             if not is_strong:
                 return True
         active = [one for one in others if one.standing is RegionStanding.ACTIVE]
-        return _have(active, index, with_bytes, strong=is_strong)
+        return self._have(active, index, with_bytes, strong=is_strong)
 
-
-def _have(others: Collection[RegionRecord], index: LogIndex, with_bytes: LogIndex, *, strong: bool) -> bool:
-    """Whether enough of these have a change."""
-    data, witnesses = ([one.acked for one in others if one.witness is kind] for kind in (False, True))
-    return is_kept(index, with_bytes, data, witnesses, strong=strong)
+    def _have(self, others: Collection[RegionRecord], index: LogIndex, with_bytes: LogIndex, *, strong: bool) -> bool:
+        """Whether enough of these have a change."""
+        data, witnesses = ([self.words.reach(one) for one in others if one.witness is kind] for kind in (False, True))
+        return is_kept(index, with_bytes, data, witnesses, strong=strong)

@@ -352,6 +352,8 @@ class RegionPuller:
         entries = tuple(map(self._ours, effect.entries))
         operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere, says_passable=True)
         named = [self._stored.pop(entry.index).segment for entry in effect.entries if entry.index in self._stored]
+        if not self._acks_s:  # our word is waited for
+            self._metadata.syncs.hurry()
         try:
             await self._metadata.perform(operation, partial(self._land, named))
         except DwError as failure:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 
 import trio
 
-from dwd.codec.memory import Writable
+from dwd.codec.memory import Buffer, Writable
 from dwd.ec.layout import ShardRange
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, NoSpace
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
@@ -37,6 +37,7 @@ class Segments:
         self.counters = SegmentStatistics()
         self.in_flight: set[SegmentId] = set()  # written or being written, but not yet named by a command
         self.on_damage: Callable[[SegmentId, ShardIndex], None] = _pass_over  # the healer's; never blocks
+        self.on_written: Callable[[SegmentId, Buffer], None] = lambda *_: None  # the bytes are only lent
         self._writing = trio.CapacityLimiter(FLIGHTS_MAX)  # each holds its parity
         self._calls = BrickCalls(bricks)
         self.aside = ShardsAside(bricks, self._calls)
@@ -84,6 +85,7 @@ class Segments:
         finally:
             if written is None:
                 self.in_flight.discard(segment)
+        self.on_written(segment, memoryview(buffer)[:length])
         return written
 
     async def abandon(self, segments: Iterable[Segment]) -> None:

@@ -23,6 +23,7 @@ class DirectMetadata:
         self._volume = volume
         self.state = volume.state
         self.haste = Haste()
+        self.syncs = NoSyncs()
 
     def new_segment_id(self) -> SegmentId:
         """The number that the volume keeps the bytes under."""
@@ -89,12 +90,18 @@ class MemorySegments:
 class NoSyncs:
     """Of a log that has no disk (durability.GatheredSyncs)."""
 
+    hurried = 0
+
     def gather(self) -> None:
         """Nothing to put off."""
 
     def sync_beside(self, pump: Callable[[], None]) -> None:
         """Only that."""
         pump()
+
+    def hurry(self) -> None:
+        """It is counted."""
+        self.hurried += 1
 
     def sync_gathered(self) -> None:
         """Nor to do."""

@@ -235,6 +235,35 @@ async def test_what_will_be_waited_for_is_synced_while_it_is_applied(
     assert (consensus.is_durable, consensus.statistics().syncs - before) == (True, 1)
 
 
+async def test_what_another_region_waits_for_is_synced_while_it_is_applied(
+    consensus: Consensus, wal: FileWal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also by a slow disk, for which the loop does not wait; by one sync, and what follows is not hurried."""
+    monkeypatch.setattr("dwd.services.consensus.durability._PATIENCE_S", 60.0)
+    asked, works, sync = threading.Event(), threading.Event(), wal.sync
+    before, seen = consensus.statistics().syncs, list[bool]()
+
+    def slow_sync() -> None:
+        asked.set()
+        works.wait(30)
+        sync()
+
+    monkeypatch.setattr(wal, "sync", slow_sync)
+    consensus.syncs.hurry()
+    consensus.submit(Command(2, OpenEpoch()), lambda _: seen.append(asked.wait(5)))
+    consensus.pump()
+    assert (seen, consensus.is_durable) == ([True], False)
+    durable = trio.Event()
+    consensus.when_durable(durable.set)
+    works.set()
+    with trio.fail_after(30):
+        await durable.wait()
+    assert consensus.statistics().syncs == before + 1
+    asked.clear()
+    _submit(consensus, Command(3, OpenEpoch()))
+    assert not asked.wait(0.05)
+
+
 async def test_a_failure_beside_a_sync_leaves_none_under_way(
     consensus: Consensus, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -64,6 +64,7 @@ class ObservedMetadata(DirectMetadata):
     """Tells who looks at each command."""
 
     region: "Region"
+    is_durable = True
 
     async def perform(self, operation: Operation, then: Callable[[], None] = lambda: None) -> Done:
         """Apply what must succeed."""
@@ -117,9 +118,8 @@ class Region:
         self.levels = Levels(self.site.state, TrioClock())
         self.fail_over = FailOver(self.metadata, self.calls, TrioClock(), self.levels)
         reader = FileReader(self.site.state, self.segments)
-        self.feeding = Feeding(
-            self.metadata, self.segments, reader, lambda _: self.rate, lambda: LogIndex(len(self.site.log))
-        )
+        parts = (self.metadata, self.segments, reader)
+        self.feeding = Feeding(*parts, lambda _: self.rate, lambda: LogIndex(len(self.site.log)), self.levels.words)
         self.strong = StrongReads(self.metadata, self.calls, self.levels)
 
     async def pull(self, other: RegionId) -> None:

@@ -2,17 +2,24 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
+from typing import cast
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from dwd.geo.pulling import ASKS_MAX
-from dwd.model.region import GeoLevel
+from dwd.model.ids import ROOT, LogIndex
+from dwd.model.region import GeoLevel, RegionId
 from dwd.model.units import KIB, MIB
-from dwd.namespace.commands import FileData, StoreData
-from dwd.wire.region_messages import AskFeed, FetchSegment
+from dwd.namespace import outbox, region_rows
+from dwd.namespace.commands import FileData, StoreData, Unlink
+from dwd.namespace.region_commands import Acked
+from dwd.services.regions.held_words import HELD_S
+from dwd.wire.region_messages import AskFeed, Feed, FetchSegment
 from tests.unit.services.regions.region_world import Region, World, pulling, running, three_sites
+from tests.unit.services.stand_ins import NoSyncs
 
 ROUND_TRIP_S = 0.08
 
@@ -87,3 +94,60 @@ async def test_one_question_waits_where_nobody_does(autojump_clock: MockClock) -
         world.asked.clear()
         await trio.sleep(10)
         assert sum(isinstance(one, AskFeed) for one in world.asked) == 6
+
+
+def _logged_reach(home: Region) -> LogIndex:
+    """How far the foremost region is, by the home's log."""
+    return max(one.acked for one in region_rows.regions(home.site.state))
+
+
+async def test_words_count_before_they_are_logged(autojump_clock: MockClock) -> None:
+    """Those that come together are logged as one."""
+    async with three() as (_, home):
+        before = _logged_reach(home)
+        async with trio.open_nursery() as nursery:
+            for number in range(4):
+                nursery.start_soon(home.make, b"%d" % number)
+                await trio.sleep(HELD_S / 8)
+        commands = len(home.site.log)
+        assert _logged_reach(home) == before
+        await trio.sleep(HELD_S)
+        assert (_logged_reach(home), len(home.site.log)) == (outbox.last(home.site.state), commands + 1)
+
+
+@pytest.mark.parametrize(("level", "is_hurried"), [(GeoLevel.QUORUM, True), (GeoLevel.LOCAL, False)])
+async def test_syncs_begin_early_where_somebody_waits(
+    level: GeoLevel, autojump_clock: MockClock, *, is_hurried: bool
+) -> None:
+    """At home for what is shipped, and elsewhere for what comes."""
+    async with three(level) as (world, home):
+        assert home.feeding.is_awaited([Unlink(ROOT, b"file")]) == is_hurried
+        assert not home.feeding.is_awaited([Acked(home.site.region, LogIndex(1))])
+        others = (one.metadata.syncs for one in world.regions.values() if one is not home)
+        assert {cast("NoSyncs", one).hurried > 0 for one in others} == {is_hurried}
+
+
+async def test_the_bytes_of_the_quickest_region_leave_first(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whichever answer the disk lets go first: both regions share the link of the home."""
+    order: list[RegionId] = []
+    async with three() as (world, home):
+        _, near, far = world.regions
+        feed = home.feeding.feed
+
+        async def noted(region: RegionId, request: AskFeed) -> Feed:
+            answer = await feed(region, request)
+            order.extend([region] * len(answer.along))
+            return answer
+
+        monkeypatch.setattr(home.feeding, "feed", noted)
+        for number in range(ASKS_MAX):  # those that wait already are not noted
+            assert await home.make(b"%d" % number)
+        await trio.sleep(1)
+        monkeypatch.setattr(home.metadata, "is_durable", False)
+        monkeypatch.setattr(home.metadata, "barrier", partial(trio.sleep, 0.001))
+        for number in range(12):
+            await write(home, bytes([number]) * KIB)
+            await trio.sleep(0.2)
+    assert order == [near, far] * 12

@@ -22,6 +22,7 @@ from dwd.ports import DurableStore
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.files.reading import FileReader
 from dwd.services.files.space import Room
+from dwd.services.regions.held_words import HeldWords
 from dwd.services.regions.region_feeding import Feeding
 from dwd.services.segments.segments import new_buffer
 from dwd.services.upkeep.brick_checks import drain_cost, loss_cost, with_awaited
@@ -69,7 +70,8 @@ def _with_a_region(folder: Path) -> tuple[Plant, Feeding]:
     plant.do(FoundRegions(b"g" * 16, "r1"))
     plant.do(about(TWO))
     reader = FileReader(plant.state, plant.segments)
-    return plant, Feeding(plant.metadata, plant.segments, reader, lambda _: 0, lambda: plant.state.index)
+    words = HeldWords(lambda: True, lambda: None)
+    return plant, Feeding(plant.metadata, plant.segments, reader, lambda _: 0, lambda: plant.state.index, words)
 
 
 def _remove(plant: Plant, name: bytes, number: InodeNumber) -> None:
