@@ -71,3 +71,17 @@ async def test_commands_that_are_logged_together_cost_two_looks_at_the_clock(
     asked = Asked(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))
     Metadata(first.running, first.state, clock).log([asked] * 4)
     assert (times, clock.looks) == (offsets, 2)
+
+
+async def test_what_is_awaited_abroad_is_hurried(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Before it is in the log; nothing else is."""
+    await ensemble.make(1)
+    first, hurried = ensemble.machines[1], list[int]()
+    assert first.state is not None
+    metadata = Metadata(first.running, first.state, Clock())
+    monkeypatch.setattr(metadata.syncs, "hurry", lambda: hurried.append(first.running.applied))
+    asked = [Asked(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))]
+    metadata.log(asked)
+    metadata.is_awaited_abroad, before = lambda operations: OpenEpoch() in operations, first.running.applied
+    metadata.log(asked)
+    assert (hurried, first.running.applied) == ([before], before + 1)
