@@ -19,6 +19,7 @@ from dwd.namespace import keys, records, region_rows
 from dwd.namespace.commands import Shippable
 from dwd.namespace.outcomes import Done
 from dwd.namespace.region_commands import Acked
+from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
 from dwd.namespace.state import State
 
 _DROPPED_AT_ONCE = 2  # by a command that adds one: so it shrinks when there are too many
@@ -67,8 +68,11 @@ def _first_merging(state: State) -> LogIndex:
 
 
 def is_full(state: State) -> bool:
-    """Whether there is no room for a change that must not be dropped."""
-    return state.volume.outbox_rows >= OUTBOX_ROWS_MAX or state.volume.outbox_bytes >= OUTBOX_BYTES_MAX
+    """Whether there is no room for a change that must not be dropped, and the oldest row cannot make any."""
+    if state.volume.outbox_rows < OUTBOX_ROWS_MAX and state.volume.outbox_bytes < OUTBOX_BYTES_MAX:
+        return False
+    can_drop = any(state.store.range(keys.outbox(LogIndex(0)), keys.outbox(_first_merging(state)), 1))
+    return not (can_drop and all_nodes_are(state, WITH_MIXTURES))  # an older node refuses
 
 
 def shipped(state: State, after: LogIndex, rows_max: int, bytes_max: int) -> Iterator[tuple[LogIndex, OutboxRecord]]:
