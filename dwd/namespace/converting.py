@@ -113,10 +113,12 @@ def _walk(state: State, top: Inode, pending: Pending, limit: int) -> tuple[list[
 
 def reaches(state: State, root: InodeNumber, number: InodeNumber) -> bool:
     """Whether a directory is still below the root, with no policy in between: it may have moved since it was listed."""
+    passed = {ROOT}  # in a mixture a directory may lie in itself
     while number != root:
         inode = state.find_inode(number)
-        if inode is None or number == ROOT or has_own(state, inode):
+        if inode is None or number in passed or has_own(state, inode):
             return False
+        passed.add(number)
         number = inode.parent
     return True
 

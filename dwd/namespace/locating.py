@@ -170,9 +170,14 @@ class _Trails:
         self._known: dict[InodeNumber, tuple[InodeNumber, bytes]] = {}  # whole paths would take depth² bytes
 
     def of(self, number: InodeNumber) -> bytes:
-        """The path without a slash behind it: nothing for the root."""
+        """The path without a slash behind it: nothing for the root. It begins with /? if it leads in a circle."""
         names: list[bytes] = []
+        passed: set[InodeNumber] = set()
         while number != ROOT:
+            if number in passed:
+                names.append(b"?")
+                break
+            passed.add(number)
             if number not in self._known:
                 parent = self._state.inode(number).parent
                 self._known[number] = parent, self._name(number, parent)

@@ -175,13 +175,16 @@ def put_name(state: State, number: InodeNumber, parent: InodeNumber, name: bytes
 
 
 def directory_of(state: State, number: InodeNumber) -> InodeNumber:
-    """The directory that a number stands for now."""
-    passed = [number]
-    while (raw := state.store.get(keys.merged(passed[-1]))) is not None:
-        passed.append(records.MERGED.decode(raw).number)
+    """The directory that a number stands for now. Rows that lead in a circle are followed once around."""
+    passed, last = {number}, number
+    while (raw := state.store.get(keys.merged(last))) is not None:
+        into = records.MERGED.decode(raw).number
+        if into in passed:
+            break
+        passed.add(last := into)
     if state.undo is not None and number:
         state.undo.passed.update(passed)
-    return passed[-1]
+    return last
 
 
 def put_merged(state: State, number: InodeNumber, into: InodeNumber) -> None:

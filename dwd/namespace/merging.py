@@ -141,6 +141,7 @@ def _put_in_place(
     """Take back what is behind the first and has to do with them, and apply all of it in order.
 
     What they have to do with may only be seen when they are applied: then it is done again, with that taken back, too.
+    So each round has one more of the changes that are remembered, and there are no more rounds than those.
     """
     ours: dict[InodeNumber, Inode] = {}
     waiting = {one.stamp: one for one in came}

@@ -97,8 +97,10 @@ def ruling(state: State, number: InodeNumber) -> Protection | None:
 
 
 def _upwards(state: State, directory: Inode | None) -> Iterator[Inode]:
-    """It refuses nothing, for no outcome may depend on it."""
-    while directory is not None:
+    """It refuses nothing, for no outcome may depend on it. In a mixture a directory may lie in itself."""
+    passed: set[InodeNumber] = set()
+    while directory is not None and directory.number not in passed:
+        passed.add(directory.number)
         yield directory
         directory = None if directory.number == ROOT else state.find_inode(directory.parent)
 

@@ -271,6 +271,8 @@ def inhabitants(state: State, root: Inode) -> tuple[Inode, ...]:
             inode = state.inode(records.ENTRY.decode(raw).number)
             if inode.realm != root.realm:
                 continue
+            if inode.is_directory and inode.number in found:
+                raise NamespaceRefusal(errno.EXDEV)  # in a mixture it may have two names, or lie in itself
             names[inode.number] += 1
             found[inode.number] = inode
             if len(found) > REALM_INODES_MAX:

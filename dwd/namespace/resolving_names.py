@@ -29,11 +29,22 @@ class Naming(Effects):
     def _living(self, number: InodeNumber) -> InodeNumber:
         """The directory that a number means. One that was removed is there again: its remover knew nothing of this."""
         state = self._state
-        number = merge_rows.directory_of(state, number)
-        directory = state.inode(number)
-        if directory.links:
-            return number
-        parent, name = self._last_place(directory)
+        removed: dict[InodeNumber, tuple[Inode, bytes]] = {}
+        directory = state.inode(merge_rows.directory_of(state, number))
+        while not directory.links:
+            if directory.number in removed:
+                raise NamespaceRefusal(errno.ELOOP)
+            parent, name = self._removed_from(directory)
+            removed[directory.number] = directory, name
+            directory = state.inode(merge_rows.directory_of(state, parent))
+        living = directory.number
+        for directory, name in reversed(removed.values()):
+            living = self._revive(directory, living, name)
+        return living
+
+    def _revive(self, directory: Inode, parent: InodeNumber, name: bytes) -> InodeNumber:
+        """It has its name again, or is one with the directory that has it now."""
+        state, number = self._state, directory.number
         there = state.find_entry(parent, name)
         if there is not None and stat.S_ISDIR(there.kind):
             merge_rows.put_merged(state, number, there.number)
@@ -44,9 +55,13 @@ class Naming(Effects):
 
     def _last_place(self, inode: Inode) -> Place:
         """Where something was that has no name any more."""
+        parent, name = self._removed_from(inode)
+        return self._living(parent), name
+
+    def _removed_from(self, inode: Inode) -> Place:
         for _, touch in reversed(touches(self._state, inode.number)):
             if touch.what & Touch.REMOVED:
-                return self._living(touch.parent), touch.name
+                return touch.parent, touch.name
         raise NamespaceRefusal(errno.ENOENT)
 
     def _attach(self, inode: Inode, parent: InodeNumber, wanted: bytes) -> None:

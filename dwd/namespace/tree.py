@@ -222,13 +222,14 @@ def _check_replaceable(moved: Inode, victim: Inode) -> None:
 
 
 def check_no_cycle(state: State, moved: Inode, into: InodeNumber) -> None:
-    """A directory cannot move below itself."""
+    """A directory cannot move below itself, nor below one that lies in itself, as in a mixture of two moments."""
     if not moved.is_directory:
         return
-    above = into
+    above, passed = into, {moved.number}
     while above != ROOT:
-        if above == moved.number:
+        if above in passed:
             raise NamespaceRefusal(errno.EINVAL)
+        passed.add(above)
         above = state.inode(above).parent
 
 
