@@ -12,7 +12,7 @@ Never by time alone: a region that is away keeps all that it has not seen, until
 
 import errno
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -23,14 +23,28 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.region import REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Seen, Stamp
-from dwd.namespace import entangling, files, keys, merge_rows, outbox, policies, records, region_rows, taking_over
+from dwd.namespace import (
+    entangling,
+    files,
+    keys,
+    merge_rows,
+    outbox,
+    policies,
+    realms,
+    records,
+    region_rows,
+    taking_over,
+)
+from dwd.namespace.admitting import Admission
 from dwd.namespace.change_effects import Dispatch
 from dwd.namespace.changes import Change, meant, pieces_of, source_of, stripped
-from dwd.namespace.commands import FileData, MakeNode, Shippable, Shipped, StoreData
+from dwd.namespace.commands import FileData, MakeNode, Reap, Shippable, Shipped, StoreData
 from dwd.namespace.merge_rows import ChangeRecord, HeardRecord, change_at
 from dwd.namespace.outcomes import Done
+from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Confirm
 from dwd.namespace.resolving import Turn
+from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
 from dwd.namespace.state import State
 from dwd.namespace.undo import Undo
 
@@ -46,7 +60,7 @@ def has_merging(state: State) -> bool:
 
 
 def merging_realms(state: State) -> tuple[RealmId, ...]:
-    """All such realms, of whatever home: one that was so once is so for good."""
+    """All such realms, of whatever home: one that was so once is so for good, but see region_rows.end_merging."""
     return tuple(sorted(realm.id for realm in region_rows.realms(state).values() if realm.merges))
 
 
@@ -120,19 +134,37 @@ class Merged:
 
     inodes: dict[InodeNumber, Inode] = attrs.field(factory=dict)
     orphans: list[InodeNumber] = attrs.field(factory=list)
+    reached: dict[RealmId, LogIndex] = attrs.field(factory=dict)  # of realms with one home: the last that changed each
 
 
-def merge(state: State, origin: RegionId, entries: Iterable[Shipped], dispatch: Dispatch) -> Merged:
-    """Put changes of another region in their places."""
-    said = [Change(Stamp(e.time, origin, e.index), e.operation, e.seen, e.meant or ()) for e in entries]
-    came = [one for one in said if not isinstance(one.operation, Confirm)]
+def merge(state: State, origin: RegionId, entries: Sequence[Shipped], dispatch: Dispatch) -> Merged:
+    """Put changes of another region in their places, as far as they are its to make here."""
     merged, freed = Merged(), Counter[SegmentId]()
+    if not entries:
+        return merged
+    admitted, known = entries, region_rows.find_region(state, origin)
+    if known is not None and all_nodes_are(state, WITH_MIXTURES):  # an older node applies all
+        admission = Admission(state, known)
+        admitted, merged.reached = admission.admitted(entries), admission.reached
+        _clear_the_way(state, admitted)
+    came = [_as_change(origin, entry) for entry in admitted if not isinstance(entry.operation, Confirm)]
     if came:
         _put_in_place(state, came, merged, freed, dispatch)
-    if said:
-        state.volume.clock = max(state.volume.clock, said[-1].stamp.time + 1)
-        _hear(state, origin, said[-1], came)
+    state.volume.clock = max(state.volume.clock, entries[-1].time + 1)
+    _hear(state, origin, entries)
     return merged
+
+
+def _clear_the_way(state: State, entries: Sequence[Shipped]) -> None:
+    """What is made again behind a copy of rows that lacked it is an orphan here, with all that it had by then."""
+    made = (entry.operation.number for entry in entries if isinstance(entry.operation, MakeNode))
+    left = Reap(tuple(filter(state.is_orphan, made)))
+    while left.numbers and files.reap(state, left).value:
+        pass  # each round removes rows of theirs
+
+
+def _as_change(origin: RegionId, entry: Shipped) -> Change:
+    return Change(Stamp(entry.time, origin, entry.index), entry.operation, entry.seen, entry.meant or ())
 
 
 def _put_in_place(
@@ -277,9 +309,11 @@ def owes_word(state: State) -> bool:
     return any(merge_rows.heard(state, region).newest > told.get(region, 0) for region in _others(state))
 
 
-def _hear(state: State, origin: RegionId, last: Change, came: list[Change]) -> None:
+def _hear(state: State, origin: RegionId, entries: Sequence[Shipped]) -> None:
     """A region has said how far it is: some changes may be settled by that."""
-    newest = came[-1].stamp.index if came else merge_rows.heard(state, origin).newest
+    last = _as_change(origin, entries[-1])
+    changes = (entry.index for entry in entries if not isinstance(entry.operation, Confirm))
+    newest = max(changes, default=merge_rows.heard(state, origin).newest)
     merge_rows.put_heard(state, HeardRecord(state.index, last.stamp, last.seen, newest))
     settle(state)
 
@@ -336,7 +370,10 @@ def _first_open(state: State, final: Stamp, regions: int) -> list[dict[RegionId,
 
 
 def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
-    """All rows are as another region had them: what we remember is in them, and what others did up to what it had."""
+    """All rows are as another region had them: what we remember is in them, and what others did up to what it had.
+
+    Not so those of realms with other homes: what a cursor that goes back brings again must not be applied to them twice.
+    """
     for key, raw in list(state.store.range(*keys.table(b"L"))):
         _forget(state, key, keys.stamp_of(key), merge_rows.CHANGE.decode(raw))
     homes = {one.home for one in region_rows.realms(state).values()}
@@ -348,7 +385,49 @@ def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
             taking_over.tear(state, region, had)  # what it did at home meanwhile was not in these rows
         known = region_rows.find_region(state, region)
         if known is not None:
-            region_rows.put_region(state, replace(known, changed=state.index, applied=index))
+            merged = _beyond(state, origin, known, index)
+            region_rows.put_region(state, replace(known, changed=state.index, applied=index, merged=merged))
+
+
+def _beyond(
+    state: State, origin: RegionId, region: RegionRecord, cursor: LogIndex
+) -> tuple[tuple[RealmId, LogIndex], ...]:
+    """The realms that were not copied from `origin`, and have more of a region than its new cursor says."""
+    if not all_nodes_are(state, WITH_MIXTURES):
+        return ()
+    before = dict(region.merged)
+    others = (one.id for one in region_rows.realms(state).values() if one.merges and one.home != origin)
+    had = ((realm, max(region.applied, before.get(realm, region.applied))) for realm in sorted(others))
+    return tuple((realm, index) for realm, index in had if index > cursor)
+
+
+def forget_strays(state: State) -> None:
+    """What was merged in a realm that turned out to have one home is not taken back: that home's rows are to come."""
+    strayed = {one.id for one in region_rows.realms(state).values() if one.stray is not None}
+    strayed -= {one.id for one in region_rows.realms(state).values() if one.merges and one.root}
+    if not strayed or not all_nodes_are(state, WITH_MIXTURES):
+        return
+    for key, raw in list(state.store.range(*keys.table(b"L"))):
+        record = merge_rows.CHANGE.decode(raw)
+        inodes = (state.find_inode(merge_rows.directory_of(state, one)) for one in realms.touched(record.operation))
+        found = {inode.number: inode.realm for inode in inodes if inode is not None}
+        strays = {number for number, realm in found.items() if realm in strayed}
+        if strays and not any(merges(state, realm) for realm in set(found.values()) - strayed):
+            _forget(state, key, keys.stamp_of(key), record)
+        elif strays and isinstance(record.operation, StoreData):
+            _forget_files(state, key, record, record.operation, strays)
+
+
+def _forget_files(state: State, key: bytes, record: ChangeRecord, op: StoreData, numbers: set[InodeNumber]) -> None:
+    """Remember a write as if these of its files had had a home."""
+    its = {k: old for k, old in record.before if k[:1] in b"IE" and keys.number_of(k) in numbers}
+    edit = files.ExtentEdit(state)
+    for extent in merge_rows.held(replace(record, before=tuple(its.items()), source=None)):
+        edit.release(extent)
+    edit.finish()
+    rest = replace(op, files=tuple(FileData(f.number) if f.number in numbers else f for f in op.files))
+    before = tuple(row for row in record.before if row[0] not in its)
+    state.put(key, merge_rows.CHANGE.encode(replace(record, changed=state.index, operation=rest, before=before)))
 
 
 def lacks_ours(state: State, origin: RegionId) -> bool:

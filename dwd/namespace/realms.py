@@ -158,7 +158,7 @@ def put_realm(state: State, op: PutRealm) -> Done:
 def shown(realm: RealmRecord) -> PutRealm:
     """What other regions are told of a realm."""
     what = (realm.mode, realm.level, realm.forwards, realm.closed, realm.above, realm.former, realm.forked)
-    return PutRealm(realm.id, realm.root, realm.home, realm.epoch, *what, realm.voters)
+    return PutRealm(realm.id, realm.root, realm.home, realm.epoch, *what, realm.voters, not realm.merges)
 
 
 def recorded(state: State, op: PutRealm) -> RealmRecord:

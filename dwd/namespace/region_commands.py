@@ -48,6 +48,7 @@ class PutRealm(msgspec.Struct, frozen=True, array_like=True, tag=34):
     former: RegionId = NO_REGION  # the home before
     forked: LogIndex = LogIndex(0)  # what the new home had of the outbox of the one before, when it took over
     voters: tuple[RegionId, ...] = ()  # when most of them have lost its home, one of them takes its place; none: nobody
+    never_merged: bool = False  # it is not active-active for who says this, and never was; an older region does not say
 
 
 class EnterRegions(msgspec.Struct, frozen=True, array_like=True, tag=32):

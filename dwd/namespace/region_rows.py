@@ -66,6 +66,13 @@ def put_realm(state: State, record: RealmRecord) -> None:
     state.put(keys.realm(record.id), records.REALM.encode(record))
 
 
+def end_merging(state: State, record: RealmRecord) -> RealmRecord:
+    """It was made active-active by a home that had been replaced: that does not count."""
+    single = realms(state)[record.id] = replace(record, changed=state.index, mode=RealmMode.HOME, merges=False)
+    put_realm(state, single)
+    return single
+
+
 def is_copied(state: State, realm: RealmRecord) -> bool:
     """Whether a whole sync is to put its home's rows in the place of ours; of an active-active realm that is rare."""
     home = find_region(state, realm.home)

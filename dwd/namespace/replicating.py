@@ -102,6 +102,7 @@ def _merge(state: State, origin: RegionId, entries: list[Shipped], dispatch: Dis
     merged = merging.merge(state, origin, entries, dispatch)
     came.inodes.update(merged.inodes)
     came.orphans += merged.orphans
+    came.reached.update(merged.reached)
     entries.clear()
 
 

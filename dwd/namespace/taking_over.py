@@ -13,8 +13,9 @@ from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, RealmId, RegionId, Seen, realm_maker
+from dwd.model.region import ROOT_REALM, RealmId, RealmMode, RegionId, Seen, realm_maker
 from dwd.namespace import outbox, region_rows
+from dwd.namespace.commands import StoreData
 from dwd.namespace.realms import goes_on, inhabitants, recorded, settle, with_settings
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm
@@ -257,10 +258,14 @@ def _begin(state: State, index: LogIndex, op: PutRealm) -> None:
 
 def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, basis: Seen) -> bool:
     """Another home. `basis`: what we have of it for certain, if we had the realm from the same one as it had."""
-    parted, is_mixture = _parted(state, op, known), region_rows.is_copied(state, known)
+    has_merged = known.merges and op.never_merged and _are_all_new(state)  # all that was, by anybody, is stray
+    if has_merged:
+        known = region_rows.end_merging(state, known)
+    parted, is_mixture = _parted(state, op, known, has_merged=has_merged), region_rows.is_copied(state, known)
     stray = parted if known.stray is None or parted is None else min(parted, known.stray)
     ours = _follows(state, op, known) and op.former == state.volume.region
-    realm = replace(recorded(state, op), reached=index, made=known.made, stray=stray, strays_are_ours=ours)
+    realm = replace(recorded(state, op), reached=index, made=known.made, stray=stray)
+    realm = replace(realm, strays_are_ours=ours and not has_merged)
     if _are_all_new(state):
         realm = replace(realm, above=known.above)  # the new home may not have heard of one that was made around it
     region_rows.put_realm(state, realm)
@@ -276,6 +281,8 @@ def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, bas
     if ours or not _dissolves_as_told(state):
         dissolve(state, realm, lambda one: one.made <= stray)
     tear(state, op.home, basis if _follows(state, op, known) and not is_mixture else ())
+    if op.mode is RealmMode.ACTIVE_ACTIVE and not known.merges and _are_all_new(state):
+        copy_all(state, op.home)  # no change takes our strays away
     return False
 
 
@@ -325,17 +332,17 @@ def whole(state: State, realm: RealmRecord) -> RealmId:
     return ROOT_REALM
 
 
-def _parted(state: State, op: PutRealm, known: RealmRecord) -> LogIndex | None:
+def _parted(state: State, op: PutRealm, known: RealmRecord, *, has_merged: bool) -> LogIndex | None:
     """The index of our log behind which our changes of a realm are not the new home's; None: there are none."""
     me, forked = state.volume.region, op.forked
     if known.merges:
         return None  # whoever made them, they find their places
     if _follows(state, op, known) and op.former == me:
-        return forked if _changed_since(state, op.id, forked) else None
+        return forked if has_merged or _changed_since(state, op.id, forked) else None
     former = region_rows.find_region(state, op.former)
     if not _follows(state, op, known):
         forked = min(forked, known.forked) if known.former == op.former else LogIndex(0)
-    elif known.reached <= forked and not (former is not None and former.torn):
+    elif known.reached <= forked and not has_merged and not (former is not None and former.torn):
         return None
     return forked if op.former == me or former is None else region_rows.moment(former, forked)
 
@@ -345,13 +352,16 @@ def _changed_since(state: State, realm: RealmId, index: LogIndex) -> bool:
     if index < state.volume.outbox_after:
         return True
     rows = list(outbox.shipped(state, index, _LOOKED_AT_MAX, state.volume.outbox_bytes + 1))
-    return len(rows) == _LOOKED_AT_MAX or any(_is_change(row, realm) for _, row in rows)
+    return len(rows) == _LOOKED_AT_MAX or any(_is_change(state, row, realm) for _, row in rows)
 
 
-def _is_change(row: outbox.OutboxRecord, realm: RealmId) -> bool:
+def _is_change(state: State, row: outbox.OutboxRecord, realm: RealmId) -> bool:
     """What is said of a realm changes nothing in it; that one is made in it does."""
     if isinstance(row.operation, PutRealm):
         return row.operation.id != realm == row.operation.above
+    if row.realm != realm and isinstance(row.operation, StoreData):  # a row names the realm of one of its files
+        is_in_it = any(region_rows.realm_of(state, file.number) == realm for file in row.operation.files)
+        return is_in_it and _are_all_new(state)
     return row.realm == realm
 
 

@@ -38,6 +38,8 @@ def transfer(state: State, op: Transfer) -> Done:
     if not origin.torn:
         taking_over.tear(state, op.region, taking_over.seen(state))
     taking_over.hear_at_last(state, op.region, op.upto, op.realms)
+    if op.realms and not op.through:
+        merging.forget_strays(state)
     if not op.through and _has_of_the_removed(state, op):
         taking_over.copy_all(state, op.region)
     for row in op.inodes:

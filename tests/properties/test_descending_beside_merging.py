@@ -1,6 +1,6 @@
 """Three regions, realms with one home beside active-active ones: a whole sync by a descent does what listing all does.
 
-DWFS_HISTORIES says how many are drawn; with `-s` the test says how many descents they had.
+DWFS_HISTORIES says how many are drawn, from DWFS_FIRST_SEED on; with `-s` the test counts their descents.
 """
 
 import copy
@@ -10,7 +10,6 @@ from collections import Counter
 from contextlib import suppress
 from typing import Final
 
-import attrs
 from msgspec.structs import replace
 
 from dwd.model.errors import RegionRefused
@@ -21,15 +20,15 @@ from dwd.namespace.commands import FileData, MakeNode, Reap, StoreData, Unlink
 from dwd.namespace.realms import next_realm, shown
 from dwd.namespace.region_commands import PutRealm
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Differing, Doubts, Merge, Step
+from dwd.namespace.sync_receiving import Differing, Merge, Step
 from tests.unit.namespace.merging_histories import Choose, History
 from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, drive, exchange, make, sites, write
 from tests.unit.namespace.sites import copy_of, descended
 
 _HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "60"))
+_FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
 _STEPS: Final = 60
 _WHOLE: Final = 1 << 30
-_ENDLESS: Final = {1404, 2731}  # seeds in which a merge never ends, with or without descents (docs/TESTING.md)
 
 
 class _Mixed(History):
@@ -38,7 +37,6 @@ class _Mixed(History):
     def __init__(self, choose: Choose, counts: Counter[str]) -> None:
         super().__init__(choose)
         self.counts = counts
-        self._written_together: set[InodeNumber] = set()
         self.sites = first, *_ = sites(3, mode=RealmMode.HOME)
         for name, mode in ((b"shared", RealmMode.ACTIVE_ACTIVE), (b"owned", RealmMode.HOME), (b"plain", None)):
             folder = make(first, name, self.now, DIRECTORY)
@@ -103,7 +101,6 @@ class _Mixed(History):
         """They may be of both kinds of realm, as from a mount that has not heard of one."""
         entries = self._entries(site)
         numbers = sorted({self.pick(entries)[2] for _ in range(2)})
-        self._written_together.update(numbers)
         site.outcome(StoreData(None, tuple(FileData(one, (), ((1, b"%d" % self.now),)) for one in numbers)), self.now)
 
     def _of_a_realm(self, site: Site) -> PutRealm:
@@ -121,7 +118,7 @@ class _Mixed(History):
         """A twin of the region lists all inodes."""
         if site.is_torn(origin):
             self._drive(site, origin, None, 1)  # as the daemon does
-        found, descent = self._descend(site, origin), site.index
+        found = self._descend(site, origin)
         third = next(one for one in self.sites if one not in {site, origin})
         for _ in range(self.choose(3)):
             if self.choose(4):
@@ -129,7 +126,7 @@ class _Mixed(History):
             else:
                 self._drive(site, third, None, _WHOLE)
         steps, twin, cursor = (_WHOLE, _WHOLE, self.choose(12))[self.choose(3)], copy.copy(site), site.cursor(origin)
-        twin.state, late = copy_of(site.state), self._overwritten(site, origin, descent)
+        twin.state = copy_of(site.state)
         told = self._drive(site, origin, found, steps)
         if steps != _WHOLE or site.is_torn(origin):
             return
@@ -137,26 +134,15 @@ class _Mixed(History):
         if found is None or not any(isinstance(step, Wanted) and step.differing is not None for step in told):
             return
         self._drive(twin, origin, None, _WHOLE)
-        assert _named(site, late) == _named(twin, late)
+        assert _named(site) == _named(twin)
         has_merged = any(isinstance(step, Merge) and step.upto > cursor for step in told)
         self.counts.update({"by a descent": 1, "behind a merge": has_merged, "that differed": bool(found.numbers)})
 
     def _descend(self, site: Site, origin: Site) -> Differing | None:
-        """Without what it would mend, which a list does not.
-
-        Rows do differ in silence where a change of a replaced home is merged into a realm that has another by now: a
-        write to files of both kinds, or a change in a directory that it has made active-active.
-        """
+        """Nothing differs in silence."""
         found = descended(origin.state, site)
-        if found is not None and found[1].doubts.rows:
-            assert _has_new_homes(origin)
-            self.counts["in silence"] += 1
-        return None if found is None else attrs.evolve(found[0], doubts=Doubts())
-
-    def _overwritten(self, site: Site, origin: Site, since: int) -> set[InodeNumber]:
-        """Files that a replaced home may have written behind the descent: a list undoes that if it is not past them."""
-        inodes = map(site.state.find_inode, self._written_together if _has_new_homes(origin) else ())
-        return {one.number for one in inodes if one is not None and one.changed > since}
+        assert found is None or not found[1].doubts.rows
+        return None if found is None else found[0]
 
     def _drive(self, site: Site, origin: Site, differing: Differing | None, steps: int) -> list[Step]:
         with suppress(RegionRefused):
@@ -164,24 +150,19 @@ class _Mixed(History):
         return []
 
 
-def _has_new_homes(site: Site) -> bool:
-    return any(one.former for one in region_rows.realms(site.state).values())
-
-
-def _named(site: Site, but: set[InodeNumber]) -> dict[InodeNumber, tuple[bytes, bytes]]:
+def _named(site: Site) -> dict[InodeNumber, tuple[bytes, bytes]]:
     """Leaves and bytes of all inodes that claim to have a name."""
     inodes = merkle.named(site.state, region_rows.realms(site.state), keys.table(b"I"), lambda _: None)
     return {
         one.number: (merkle.leaf(site.state, one).digest, site.read(one.number) if one.is_regular else b"")
         for one in inodes
-        if one.number not in but
     }
 
 
 def test_a_descent_does_what_a_list_does() -> None:
     """And there are descents, also with a cursor that active-active changes move."""
     counts = Counter[str]()
-    for seed in sorted(set(range(_HISTORIES)) - _ENDLESS):
+    for seed in range(_FIRST, _FIRST + _HISTORIES):
         history = _Mixed(random.Random(seed).randrange, counts)
         try:
             for _ in range(_STEPS):
