@@ -372,7 +372,7 @@ def _first_open(state: State, final: Stamp, regions: int) -> list[dict[RegionId,
 def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
     """All rows are as another region had them: what we remember is in them, and what others did up to what it had.
 
-    Not so those of realms with other homes: what a cursor that goes back brings again must not be applied to them twice.
+    Not so those of realms with other homes: they must not get twice what comes again when a cursor goes back.
     """
     for key, raw in list(state.store.range(*keys.table(b"L"))):
         _forget(state, key, keys.stamp_of(key), merge_rows.CHANGE.decode(raw))

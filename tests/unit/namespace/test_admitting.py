@@ -81,7 +81,7 @@ def test_a_file_that_is_not_here_costs_no_other_its_bytes() -> None:
 
 @pytest.mark.parametrize("is_new_realm", [True, False])
 def test_what_a_replaced_home_has_made_active_active(*, is_new_realm: bool) -> None:
-    """All that anybody did there is put aside where it is, and does not come back when a late change finds its place."""
+    """All that anybody did there is put aside where it is, and no late change brings it back."""
     all_sites = eu, us, asia = _regions()
     _promote(us)
     us.do(write(OURS, 0, b"late"), 3)
