@@ -158,7 +158,7 @@ def put_realm(state: State, op: PutRealm) -> Done:
 def shown(realm: RealmRecord) -> PutRealm:
     """What other regions are told of a realm."""
     what = (realm.mode, realm.level, realm.forwards, realm.closed, realm.above, realm.former, realm.forked)
-    return PutRealm(realm.id, realm.root, realm.home, realm.epoch, *what, realm.voters)
+    return PutRealm(realm.id, realm.root, realm.home, realm.epoch, *what, realm.voters, not realm.merges)
 
 
 def recorded(state: State, op: PutRealm) -> RealmRecord:
@@ -271,6 +271,8 @@ def inhabitants(state: State, root: Inode) -> tuple[Inode, ...]:
             inode = state.inode(records.ENTRY.decode(raw).number)
             if inode.realm != root.realm:
                 continue
+            if inode.is_directory and inode.number in found:
+                raise NamespaceRefusal(errno.EXDEV)  # in a mixture it may have two names, or lie in itself
             names[inode.number] += 1
             found[inode.number] = inode
             if len(found) > REALM_INODES_MAX:
