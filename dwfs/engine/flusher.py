@@ -354,7 +354,8 @@ class Flusher:
         self.following.update(flight, stored.inodes)
         self._inodes.learn_changed(stored.inodes, asked)
         self.following.remember(flight, stored.inodes)
-        if any(cargo.file.lease and self._inodes.cache.get(cargo.file.number) is None for cargo in flight.cargo):
+        kept = (cargo.file for cargo in flight.cargo if cargo.file.lease or self._inodes.is_kept(cargo.file.number))
+        if any(self._inodes.cache.get(file.number) is None for file in kept):
             self._inodes.forgotten += 1  # a page of a directory that was asked for before lacks what was closed
         self._land(flight, stored.inodes)
 

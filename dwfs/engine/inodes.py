@@ -86,6 +86,10 @@ class Inodes:
         """An inode as it was at some time: good for a guess, and never for an answer."""
         return self.cache.get(number) or self._told.get(number)
 
+    def is_kept(self, number: InodeNumber) -> bool:
+        """Whether what the daemon tells of an inode may be cached."""
+        return self._coherence.exclusive or self._coherence.leases.covers(number)
+
     def known(self, number: InodeNumber) -> Inode | None:
         """An inode as it is stored, if nobody has to be asked."""
         return self.cache.get(number) if self._coherence.trusts(number) else None

@@ -211,6 +211,8 @@ class Leasing:
     def _end(self, lease: Lease) -> None:
         numbers = self._leases.remove(lease)
         self._forget(numbers)
+        if lease.writes:
+            self._inodes.forgotten += 1  # pages of directories may be older than what was done under it
         self._have_returned(_Ended(lease.id, lease.writes, self._leases.take_shown(numbers)))
 
     def _forget(self, numbers: list[InodeNumber]) -> None:

@@ -21,6 +21,10 @@ _FOUND = {
     202917: "a file whose removal was fenced came back without its bytes, and nobody was told",
     450708: "the bytes of a file whose making was fenced told of it as ESTALE, in the place of that loss",
 }
+_FOUND_BRIEF = {
+    2021121: "behind a new connection a listing's older inode was cached, for the answer to a store had not been",
+    2073546: "a page showed a file's second name without the bytes that a recall had sent meanwhile",
+}
 _WANTED = {
     *("read leases", "write leases", "answers from cache", "changes foreseen", "closes held back", "fsyncs"),
     *("RecallLeases", "ReturnLeases", "RevokeLeases", "commands that met a lease", "commands logged twice"),
@@ -53,6 +57,13 @@ def test_promises_hold_where_everything_happens() -> None:
 def test_what_was_found_stays_mended(seed: int) -> None:
     """As long as the seed lives through the same history."""
     live(seed, History())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", _FOUND_BRIEF, ids=list(_FOUND_BRIEF.values()))
+def test_what_brief_ones_found_stays_mended(seed: int) -> None:
+    """Likewise."""
+    live(seed, History(), is_brief=True)
 
 
 @pytest.mark.slow
