@@ -102,7 +102,7 @@ def _recorded(state: State, op: PutRegion, *, torn: bool, known: RegionRecord | 
     if known is None:
         return RegionRecord(state.index, op.id, *about, torn=torn)
     came = (known.applied, known.acked, known.torn, known.basis, known.copied, known.marks, known.limits)
-    return RegionRecord(state.index, op.id, *about, *came, known.merging)
+    return RegionRecord(state.index, op.id, *about, *came, known.merging, known.passed, known.merged)
 
 
 def limit_region(state: State, op: LimitRegion) -> Done:

@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber
-from dwd.model.region import ROOT_REALM, RealmMode
+from dwd.model.region import ROOT_REALM, RealmMode, RegionStanding
 from dwd.namespace import keys, outbox, region_rows, strays, taking_over
 from dwd.namespace.commands import FileData, Rename, StoreData, Unlink
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.realms import next_realm, shown
-from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.region_commands import PutRealm, PutRegion
 from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, exchange, make, sites, stored, sync, write
 
 SHARED, OURS, PLAIN, OWNED = map(InodeNumber, range(2, 6))  # /shared, /shared/f, /plain, /plain/f
@@ -55,6 +55,18 @@ def _assert_alike(all_sites: list[Site]) -> None:
     for site in all_sites:
         assert site.tree() == all_sites[0].tree()
         site.check()
+
+
+def test_a_pause_forgets_nothing_that_was_noted_of_a_region() -> None:
+    """Else it would not be synced anew when it has to be, and its changes would be merged twice."""
+    eu, us, _ = _regions()
+    known = region_rows.find_region(eu.state, us.number)
+    assert known is not None
+    noted = replace(known, passed=(ROOT_REALM,), merged=((ROOT_REALM, known.applied),))
+    region_rows.put_region(eu.state, noted)
+    eu.do(PutRegion(known.id, known.name, known.addresses, known.volume, known.authority, RegionStanding.PAUSED), 2)
+    paused = replace(noted, changed=eu.state.index, standing=RegionStanding.PAUSED)
+    assert region_rows.find_region(eu.state, us.number) == paused
 
 
 def test_a_write_to_both_kinds_by_a_replaced_home() -> None:
