@@ -14,14 +14,14 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.segment import Extent
 from dwd.namespace import keys, records, region_rows
 from dwd.namespace.realms import is_promised
-from dwd.namespace.sessions import WITH_COVERING, all_nodes_are
+from dwd.namespace.sessions import WITH_COVERING, all_apply_as
 from dwd.namespace.state import State
 
 
 def is_wanted(state: State, number: InodeNumber) -> bool:
     """Whether missing bytes that are laid in a file cover what stands there."""
     realm = region_rows.realms(state).get(region_rows.realm_of(state, number))
-    return realm is not None and is_promised(realm) and all_nodes_are(state, WITH_COVERING)
+    return realm is not None and is_promised(realm) and all_apply_as(state, WITH_COVERING)
 
 
 def is_any(state: State) -> bool:

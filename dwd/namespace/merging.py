@@ -44,7 +44,7 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Confirm
 from dwd.namespace.resolving import Turn
-from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
+from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.undo import Undo
 
@@ -143,7 +143,7 @@ def merge(state: State, origin: RegionId, entries: Sequence[Shipped], dispatch: 
     if not entries:
         return merged
     admitted, known = entries, region_rows.find_region(state, origin)
-    if known is not None and all_nodes_are(state, WITH_MIXTURES):  # an older node applies all
+    if known is not None and all_apply_as(state, WITH_MIXTURES):  # an older node applies all
         admission = Admission(state, known)
         admitted, merged.reached = admission.admitted(entries), admission.reached
         _clear_the_way(state, admitted)
@@ -393,7 +393,7 @@ def _beyond(
     state: State, origin: RegionId, region: RegionRecord, cursor: LogIndex
 ) -> tuple[tuple[RealmId, LogIndex], ...]:
     """The realms that were not copied from `origin`, and have more of a region than its new cursor says."""
-    if not all_nodes_are(state, WITH_MIXTURES):
+    if not all_apply_as(state, WITH_MIXTURES):
         return ()
     before = dict(region.merged)
     others = (one.id for one in region_rows.realms(state).values() if one.merges and one.home != origin)
@@ -405,7 +405,7 @@ def forget_strays(state: State) -> None:
     """What was merged in a realm that turned out to have one home is not taken back: that home's rows are to come."""
     strayed = {one.id for one in region_rows.realms(state).values() if one.stray is not None}
     strayed -= {one.id for one in region_rows.realms(state).values() if one.merges and one.root}
-    if not strayed or not all_nodes_are(state, WITH_MIXTURES):
+    if not strayed or not all_apply_as(state, WITH_MIXTURES):
         return
     for key, raw in list(state.store.range(*keys.table(b"L"))):
         record = merge_rows.CHANGE.decode(raw)

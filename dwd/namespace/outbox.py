@@ -19,7 +19,7 @@ from dwd.namespace import keys, records, region_rows
 from dwd.namespace.commands import Shippable
 from dwd.namespace.outcomes import Done
 from dwd.namespace.region_commands import Acked
-from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
+from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 
 _DROPPED_AT_ONCE = 2  # by a command that adds one: so it shrinks when there are too many
@@ -72,7 +72,7 @@ def is_full(state: State) -> bool:
     if state.volume.outbox_rows < OUTBOX_ROWS_MAX and state.volume.outbox_bytes < OUTBOX_BYTES_MAX:
         return False
     can_drop = any(state.store.range(keys.outbox(LogIndex(0)), keys.outbox(_first_merging(state)), 1))
-    return not (can_drop and all_nodes_are(state, WITH_MIXTURES))  # an older node refuses
+    return not (can_drop and all_apply_as(state, WITH_MIXTURES))  # an older node refuses
 
 
 def shipped(state: State, after: LogIndex, rows_max: int, bytes_max: int) -> Iterator[tuple[LogIndex, OutboxRecord]]:

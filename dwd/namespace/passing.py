@@ -16,7 +16,7 @@ from dwd.namespace.commands import FileData, Operation, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.queries import extents_within
 from dwd.namespace.realms import is_promised
-from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
+from dwd.namespace.sessions import WITH_MISSING_BYTES, all_apply_as
 from dwd.namespace.state import State
 
 _LOOKED_AT_MAX: Final = 1024  # rows of the outbox for one word of a witness; it says the rest again
@@ -38,7 +38,7 @@ def is_passable(state: State, op: StoreData) -> bool:
     if op.segment is None:
         return False
     witnesses = [one.witness for one in region_rows.regions(state) if one.is_present]
-    if not any(witnesses) or not all_nodes_are(state, WITH_MISSING_BYTES):
+    if not any(witnesses) or not all_apply_as(state, WITH_MISSING_BYTES):
         return False
     promised = [file for file in op.files if file.ranges and _is_promised(state, file)]
     # Of more than two regions with data, one that lacks the bytes could take over when they are acknowledged.

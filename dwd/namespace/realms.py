@@ -35,7 +35,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Confirm, PutRealm, SettleConflict
-from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
+from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 
 _ACROSS = Refused(errno.EXDEV)
@@ -234,7 +234,7 @@ def is_mixture(state: State, realm: RealmRecord) -> bool:
     home = region_rows.find_region(state, realm.home)
     if realm.stray is not None or region_rows.is_copied(state, realm):
         return True
-    return home is not None and home.torn and not all_nodes_are(state, WITH_MIXTURES)
+    return home is not None and home.torn and not all_apply_as(state, WITH_MIXTURES)
 
 
 def _taken_over(state: State, op: PutRealm, known: RealmRecord) -> RealmRecord:

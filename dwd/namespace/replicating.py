@@ -33,7 +33,7 @@ from dwd.namespace.epochs import check_epoch
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import PutRealm
-from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
+from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.shipping import Dispatch
 from dwd.namespace.state import State
 
@@ -155,7 +155,7 @@ def _may_be_stray(state: State, origin: RegionRecord, entry: Shipped) -> bool:
     """
     has_lost = any(one.former == origin.id != one.home for one in region_rows.realms(state).values())
     is_absent = None in map(state.find_inode, realms.touched(entry.operation))
-    return is_absent and (has_lost or bool(origin.passed)) and all_nodes_are(state, WITH_MIXTURES)
+    return is_absent and (has_lost or bool(origin.passed)) and all_apply_as(state, WITH_MIXTURES)
 
 
 def _is_of_an_orphan(state: State, operation: Shippable) -> bool:

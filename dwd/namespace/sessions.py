@@ -56,6 +56,13 @@ def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
     return len(nodes) <= 1 or (known >= set(nodes) and len(known) == len(labels))
 
 
+def all_apply_as(state: State, knowing: tuple[str, ...]) -> bool:
+    """The same for apply(), where every node must come to one answer: an older one says no to a label that is newer."""
+    labels = {one.label for _, one in state.sessions() if one.daemon and one.node}
+    is_alone = sum(one.standing is not NodeStanding.REMOVED for one in state.nodes()) <= 1
+    return all_nodes_are(state, knowing) and (is_alone or len(labels) == 1)
+
+
 def open_session(state: State, op: OpenSession) -> Done:
     """Begin a session; opened again it goes on, on the node that says so."""
     known = find_session(state, op.session)

@@ -19,7 +19,7 @@ from dwd.namespace.commands import StoreData
 from dwd.namespace.realms import goes_on, inhabitants, recorded, settle, with_settings
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm
-from dwd.namespace.sessions import WITH_AWAITED_SYNCS, WITH_MIXTURES, all_nodes_are, forget_undone
+from dwd.namespace.sessions import WITH_AWAITED_SYNCS, WITH_MIXTURES, all_apply_as, forget_undone
 from dwd.namespace.state import State
 
 _LOOKED_AT_MAX = 4096  # rows of our outbox; if there are more, some of them will be of the realm
@@ -70,12 +70,12 @@ def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[Pu
 
 def _dissolves_as_told(state: State) -> bool:
     """An older node takes every realm for a stray that it has heard of since it parted, and would write other rows."""
-    return all_nodes_are(state, WITH_AWAITED_SYNCS)
+    return all_apply_as(state, WITH_AWAITED_SYNCS)
 
 
 def _are_all_new(state: State) -> bool:
     """An older node knows none of the rules of ADR 14, decision 10, and would write other rows."""
-    return all_nodes_are(state, WITH_MIXTURES)
+    return all_apply_as(state, WITH_MIXTURES)
 
 
 def _dissolve_unknown(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> None:

@@ -23,7 +23,7 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.passing import names_bytes
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import PutRealm
-from dwd.namespace.sessions import WITH_COVERING, WITH_MISSING_BYTES, all_nodes_are
+from dwd.namespace.sessions import WITH_COVERING, WITH_MISSING_BYTES, all_apply_as
 from dwd.namespace.state import State
 
 _HANDED_MAX: Final = 512  # commands at once: who takes them logs them as one
@@ -67,7 +67,7 @@ def keep(state: State, origin: RegionRecord, op: Replicate) -> Done:
 def _marks(state: State, origin: RegionRecord, op: Replicate) -> Iterator[LogIndex]:
     """What begins() and _doubted() are from now on. An older daemon writes only the first."""
     yield max(op.everywhere, begins(origin))
-    do_all_know = all_nodes_are(state, WITH_COVERING)
+    do_all_know = all_apply_as(state, WITH_COVERING)
     if do_all_know or _has_known(origin):
         yield _doubted(origin) if do_all_know and op.says_passable else op.upto
 
@@ -84,7 +84,7 @@ def _doubted(origin: RegionRecord) -> LogIndex:
 
 def passes(state: State, origin: RegionRecord) -> bool:
     """Whether every node of a witness would hand on, and vote by, all that stands behind passable writes."""
-    return all_nodes_are(state, WITH_MISSING_BYTES) and _doubted(origin) <= begins(origin)
+    return all_apply_as(state, WITH_MISSING_BYTES) and _doubted(origin) <= begins(origin)
 
 
 def _hear(state: State, op: PutRealm) -> None:
@@ -110,7 +110,7 @@ def handed_on(state: State, origin: RegionRecord, after: LogIndex) -> tuple[Ship
     """The next commands that may have counted by this witness, with the passable ones that stand before them."""
     page = list(kept(state, origin, after, _HANDED_MAX, _HANDED_BYTES_MAX))
     # A vote is judged by each node, and all must do alike. One that is joining takes back no word that was given.
-    knows = _has_known(origin) or all_nodes_are(state, WITH_MISSING_BYTES)
+    knows = _has_known(origin) or all_apply_as(state, WITH_MISSING_BYTES)
     run = list(takewhile(lambda one: (knows and one.passable) or not names_bytes(one.operation), page))
     goes_on = run and len(run) == len(page) and any(kept(state, origin, run[-1].index, 1, 1))
     while run and not goes_on and run[-1].passable:

@@ -98,6 +98,6 @@ def test_a_realm_stays_in_one_that_its_new_home_has_not_heard_of() -> None:
 @pytest.mark.parametrize("is_old", [False, True])
 def test_beside_an_older_node_nothing_is_noted(is_old: bool) -> None:
     """It would write other rows."""
-    with patch.object(taking_over, "all_nodes_are", lambda _, labels: not is_old or labels != WITH_MIXTURES):
+    with patch.object(taking_over, "all_apply_as", lambda _, labels: not is_old or labels != WITH_MIXTURES):
         regions = _played("realm 0 1, promote 1 0, ship 0 1")
     assert any(one.passed for one in region_rows.regions(regions.sites[1].state)) != is_old

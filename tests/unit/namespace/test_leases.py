@@ -31,7 +31,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.lease_commands import OfLeases, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import LeaseRecord, LeaseStanding
-from dwd.namespace.sessions import DAEMON_LABEL, WITH_LEASES, WITH_SETTLING, all_nodes_are
+from dwd.namespace.sessions import DAEMON_LABEL, WITH_LEASES, WITH_SETTLING, all_apply_as, all_nodes_are
 from dwd.namespace.state import State
 from tests.unit.namespace.test_formats import pinned
 from tests.unit.namespace.volume import DIRECTORY, FILE, Volume
@@ -246,10 +246,12 @@ def test_none_while_a_node_may_not_know_of_them() -> None:
     assert not all_nodes_are(volume.state, WITH_LEASES)
     volume.do(CloseSession(SessionId(b"2" * 16)))
     assert all_nodes_are(volume.state, WITH_SETTLING)
+    assert all_apply_as(volume.state, WITH_SETTLING)
     volume.do(CloseSession(SessionId(b"3" * 16)))
     volume.do(OpenSession(SessionId(b"4" * 16), "daemon 2", NodeId(2), daemon=True))
     assert all_nodes_are(volume.state, WITH_LEASES)
     assert not all_nodes_are(volume.state, WITH_SETTLING)
+    assert not all_apply_as(volume.state, WITH_LEASES), "the older one does not know the other's label"
 
 
 IDS = (LeaseId(7), LeaseId(1 << 40))

@@ -328,7 +328,7 @@ async def test_they_stay_under_other_missing_ones(monkeypatch: pytest.MonkeyPatc
         regions.write(0, b"FIRST")
         regions.ship_without_bytes()
         with monkeypatch.context() as joining:
-            joining.setattr(covering, "all_nodes_are", lambda *_: False)
+            joining.setattr(covering, "all_apply_as", lambda *_: False)
             regions.write(0, b"NEW")
             regions.ship_without_bytes()
         assert await regions.lose_the_home() == b"old bytes"

@@ -191,7 +191,7 @@ async def test_the_old_home_keeps_a_file_whose_bytes_the_new_one_misses(autojump
 
 async def test_an_older_witness_counts_as_before(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
     """It would vote for a home that lacks what follows the write."""
-    monkeypatch.setattr(witnessing, "all_nodes_are", lambda *_: False)
+    monkeypatch.setattr(witnessing, "all_apply_as", lambda *_: False)
     async with _one_is_lost(fails_over=False) as (world, files):
         home = next(iter(world.regions.values()))
         assert await home.make(b"before")
@@ -220,7 +220,7 @@ async def test_a_witness_that_was_older_counts_as_an_older_one(
 
         with monkeypatch.context() as older:
             older.setattr(witnessing, "keep", keep_as_then)
-            older.setattr(witnessing, "all_nodes_are", lambda *_: is_replayed)
+            older.setattr(witnessing, "all_apply_as", lambda *_: is_replayed)
             assert await _write(home, files[b"near"], 0, b"NEW")
             await trio.sleep(5)
         assert not await home.make(b"behind")
@@ -243,7 +243,7 @@ async def test_a_witness_stands_by_its_word_while_a_node_joins_it(
         home, other, _ = world.regions.values()
         assert await _write(home, files[b"near"], 0, b"NEW")
         assert await home.make(b"named")
-        monkeypatch.setattr(witnessing, "all_nodes_are", lambda *_: False)
+        monkeypatch.setattr(witnessing, "all_apply_as", lambda *_: False)
         assert await _write(home, files[b"near"], 0, b"new")
         await trio.sleep(1)
         world.lost = {home.site.region}

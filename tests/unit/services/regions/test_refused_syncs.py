@@ -99,7 +99,7 @@ async def test_a_node_joins_between_the_news_and_the_sync(autojump_clock: MockCl
     _, heir, third = await _with_a_realm()
     await World().add(heir).take_over()
     ship(heir, third)
-    with patch.object(taking_over, "all_nodes_are", return_value=False), pytest.raises(RegionRefused, match="node"):
+    with patch.object(taking_over, "all_apply_as", return_value=False), pytest.raises(RegionRefused, match="node"):
         sync(heir, third)
     sync(heir, third)
     assert [one.id for one in region_rows.realms(third.state).values() if one.root] == [ROOT_REALM]
