@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mount.volume import Volume
+from tests.mount.volume import Volume, run
 
 pytestmark = pytest.mark.mount
 
@@ -174,3 +174,22 @@ def test_a_file_that_both_make_is_made_by_one_and_opened_by_the_other(both: list
     with ThreadPoolExecutor(2) as threads:
         made = list(threads.map(race, both[0]))
     assert sum(made) == rounds
+
+
+def test_a_worker_serves_a_directory_of_the_first_mount(both: list[Pair]) -> None:
+    """As OPERATIONS has it under "More cores": the same paths, another process, and the same files without it."""
+    first, worker = both[0]
+    (build := first / "build").mkdir()
+    (build / "early").write_bytes(b"early")
+    run("mount", "--bind", worker / "build", build)
+    try:
+        assert build.stat().st_dev == worker.stat().st_dev != first.stat().st_dev
+        assert (build / "early").read_bytes() == b"early"
+        for number in range(50):  # enough for a lease
+            (build / f"made{number}").write_bytes(b"%d" % number)
+        run("mv", build / "made0", first)
+    finally:
+        run("umount", build)
+    assert build.stat().st_dev == first.stat().st_dev
+    assert (first / "made0").read_bytes() == b"0"
+    assert [(build / f"made{number}").read_bytes() for number in range(1, 50)] == [b"%d" % n for n in range(1, 50)]
