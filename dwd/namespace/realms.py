@@ -151,7 +151,7 @@ def put_realm(state: State, op: PutRealm) -> Done:
         _check_voters(op, known)
         made = with_settings(state, op, known) if op.home == known.home else _taken_over(state, op, known)
     region_rows.put_realm(state, made)
-    outbox.append(state, shown(made), made.id)
+    outbox.append(state, shown(region_rows.realms(state)[made.id]), made.id)  # only as it is kept does it say `merges`
     return Done(value=made.epoch)
 
 

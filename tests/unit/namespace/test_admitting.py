@@ -158,3 +158,17 @@ def test_an_overrun_outbox_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
     assert eu.state.volume.outbox_rows == rows
     sync(us, eu, 5)
     assert us.tree() == eu.tree()
+
+
+@pytest.mark.parametrize("mode", RealmMode)
+def test_an_active_active_realm_that_is_taken_over_goes_on_by_its_changes(mode: RealmMode) -> None:
+    """A copy of its rows would make a region forget what a late change has to go before."""
+    all_sites = eu, us, asia = _regions()
+    eu.do(write(OURS, 0, b"eu"), 2)
+    asia.do(write(OURS, 1, b"as"), 3)
+    us.fetch(asia, 4)
+    realm = region_rows.realms(us.state)[us.state.inode(SHARED).realm]
+    us.do(replace(shown(realm), home=us.number, epoch=2, mode=mode), 5)
+    asia.fetch(us, 6)
+    assert not asia.is_torn(us)
+    _assert_alike(all_sites)
