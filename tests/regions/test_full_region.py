@@ -29,6 +29,8 @@ def test_it_waits_says_what_helps_and_goes_on(sites: Callable[..., Site]) -> Non
     durably(here / "file", os.urandom(3 * MIB))
     wait_until(lambda: "do not fit" in away.rows()["home"].problem, "it has tried")
     assert home.wire.bytes - before < MIB
-    assert "what is removed at the home comes behind them" in away.rows()["home"].problem
+    for _ in range(10):  # the feed answers between two tries, and that is no end of it
+        assert "what is removed at the home comes behind them" in away.rows()["home"].problem
+    assert away.log.count("do not fit") == 1
     away.disk.free()
     wait_until_same(here, there, 40)

@@ -14,7 +14,7 @@ from dwd.wire.region_messages import Feed
 
 @attrs.frozen
 class Unlogged:
-    """What a region gave has come, and our log refuses it."""
+    """What a region gave has come, and our log refuses it, or its bytes cannot be had or kept."""
 
     after: LogIndex  # it is over when our cursor is another
     since: float

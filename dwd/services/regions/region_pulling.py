@@ -256,6 +256,10 @@ class RegionPuller:
             await self._metadata.perform(Replicate(self._region, after, (), upto, everywhere=upto))
 
     def _failed(self, pull: Pull, effect: Ask | Fetch, failure: DwError) -> None:
+        if isinstance(effect, Fetch) and not isinstance(failure, Unreachable):  # no answer of the feed ends that
+            self._stays_at(pull.cursor, f"what came from region {self._region} waits for its bytes: {failure}")
+            pull.failed(effect)
+            return
         if not self._progress.problem:  # once for each time that it is away, whatever else is tried
             _log.warning("nothing comes from region %d: %s", self._region, failure)
         self._progress.problem, self._progress.is_to_compare = str(failure), True
@@ -322,9 +326,12 @@ class RegionPuller:
                 self._progress.arrivals.note((now - entry.time) / NS_PER_S)
 
     def _refused(self, after: LogIndex, failure: DwError) -> None:
-        """It is said once, however often it is tried."""
         is_ahead = isinstance(failure, NamespaceRefusal) and failure.number == errno.ETIME
-        why = f"what came from region {self._region} cannot be logged: {_AHEAD if is_ahead else failure}"
+        why = _AHEAD if is_ahead else failure
+        self._stays_at(after, f"what came from region {self._region} cannot be logged: {why}")
+
+    def _stays_at(self, after: LogIndex, why: str) -> None:
+        """It is said once, however often it is tried, and shown until the cursor moves."""
         known = self._progress.unlogged
         if known is None or (known.after, known.why) != (after, why):
             self._progress.unlogged = Unlogged(after, trio.current_time(), why)
