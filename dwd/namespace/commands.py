@@ -22,6 +22,7 @@ from dwd.namespace.region_commands import (
     AboutRegions,
     Confirm,
     Contest,
+    Cut,
     PutRealm,
     SettleConflict,
 )
@@ -374,6 +375,7 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     realms: tuple[PutRealm, ...] = ()  # in the first and the last: all that it knows
     seen: Seen = ()  # in the first and the last: what that region had of others
     contests: tuple[Contest, ...] = ()  # of `inodes`
+    cut: Cut | None = None  # in the first and the last of a copy of active-active realms
 
 
 OfRegions: TypeAlias = Replicate | Transfer | AboutRegions

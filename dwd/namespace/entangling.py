@@ -121,19 +121,19 @@ def _was(before: _Before, number: InodeNumber) -> Inode | None:
 def entangled(state: State, first: Stamp, numbers: Iterable[InodeNumber]) -> set[Stamp]:
     """Changes behind a stamp that have to do with these, or with what such changes have to do with."""
     found: set[Stamp] = set()
-    known = _opposed(numbers)
+    known = opposed(numbers)
     pending = list(known)
     while pending:
         for stamp in _behind(state, pending.pop(), first):
             if stamp not in found:
                 found.add(stamp)
-                more = _opposed(change_at(state, stamp).touched) - known
+                more = opposed(change_at(state, stamp).touched) - known
                 known |= more
                 pending += more
     return found
 
 
-def _opposed(numbers: Iterable[InodeNumber]) -> set[InodeNumber]:
+def opposed(numbers: Iterable[InodeNumber]) -> set[InodeNumber]:
     """Who shares a directory is in the way of who has it whole; and that one of everybody."""
     found: set[InodeNumber] = set()
     for number in numbers:

@@ -231,6 +231,13 @@ def put_contest(state: State, told: Contest) -> None:
         put_name(state, told.number, parent, name, wanted)
 
 
+def end_contest(state: State, had: Contest) -> None:
+    """Have none of it."""
+    state.delete(keys.conflict(had.number))
+    for parent, name, _ in had.names:
+        put_name(state, had.number, parent, name, b"")
+
+
 def lost_updates(state: State) -> int:
     """How many versions are in no file, although nobody who saw them removed them: none, unless the last write wins."""
     raw = state.store.get(keys.LOST)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
-from dwd.model.region import REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Seen, Stamp
+from dwd.model.region import NO_REGION, REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Seen, Stamp
 from dwd.namespace import (
     entangling,
     files,
@@ -30,7 +30,6 @@ from dwd.namespace import (
     merge_rows,
     outbox,
     policies,
-    realms,
     records,
     region_rows,
     taking_over,
@@ -41,7 +40,6 @@ from dwd.namespace.changes import Change, meant, pieces_of, source_of, stripped
 from dwd.namespace.commands import FileData, MakeNode, Reap, Shippable, Shipped, StoreData
 from dwd.namespace.merge_rows import ChangeRecord, HeardRecord, change_at
 from dwd.namespace.outcomes import Done
-from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Confirm
 from dwd.namespace.resolving import Turn
 from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
@@ -94,6 +92,8 @@ def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
         return set()
     have = dict(taking_over.seen(state))
     lacking = {region for region, index in entry.seen if have.get(region, 0) < index}
+    if lacking and isinstance(entry.operation, Confirm) and all_apply_as(state, WITH_MIXTURES):
+        lacking.clear()  # it changes nothing, and may speak of what never comes (cuts.py)
     return copied_from(state) or lacking - {origin, state.volume.region}
 
 
@@ -234,6 +234,14 @@ def _keep(state: State, one: Change, turn: Turn, undo: Undo) -> tuple[InodeNumbe
     return touched
 
 
+def take_back_all(state: State, stamps: Sequence[Stamp]) -> None:
+    """Undo the last changes that are remembered, whose stamps these are, in order. Segments are left as they are."""
+    ours: dict[InodeNumber, Inode] = {}
+    for stamp in reversed(stamps):
+        _take_back(state, stamp, Counter(), ours)
+    _keep_ours(state, ours)
+
+
 def _take_back(state: State, stamp: Stamp, freed: Counter[SegmentId], ours: dict[InodeNumber, Inode]) -> Change:
     """Undo a change behind which nothing is that has to do with it. `ours` has the inodes as they were at first."""
     record = change_at(state, stamp)
@@ -292,11 +300,13 @@ def _keep_ours(state: State, before: dict[InodeNumber, Inode]) -> None:
         state.change(inode, protection=protection, read_level=was.read_level)
 
 
-def confirm(state: State, op: Confirm) -> Done:
-    """Say how far we are, if others do not know it of our last changes."""
+def confirm(state: State, op: Confirm, pledged: Seen = ()) -> Done:
+    """Say how far we are, if others do not know it of our last changes; or will be, before our next (cuts.py)."""
     stamp = Stamp(state.volume.clock, state.volume.region, state.index)
     state.time = stamp.time
     its = taking_over.seen(state)
+    if all_apply_as(state, WITH_MIXTURES):  # a word is not taken back
+        its = tuple(dict(sorted((*its, *pledged, *merge_rows.heard(state, stamp.region).seen))).items())
     merge_rows.put_heard(state, HeardRecord(state.index, stamp, its, state.index))
     outbox.append(state, op, ROOT_REALM, its, ())
     return Done()
@@ -328,19 +338,21 @@ def settle(state: State) -> int:
     """Forget the first of the changes that are settled; says how many."""
     found = settled(state, _SETTLED_AT_ONCE)
     for key, raw in found:
-        _forget(state, key, keys.stamp_of(key), merge_rows.CHANGE.decode(raw))
+        forget(state, key, merge_rows.CHANGE.decode(raw))
     return len(found)
 
 
-def settled(state: State, rows_max: int) -> list[tuple[bytes, bytes]]:
+def settled(state: State, rows_max: int, but: RegionId = NO_REGION) -> list[tuple[bytes, bytes]]:
     """Rows of changes that nothing can go before any more, and that all have seen.
 
     One that was made without knowing of an earlier one needs that one until it is final itself.
+    `but`: a region whose word is not waited for.
     """
-    said = [merge_rows.heard(state, region) for region in _others(state)]
+    others = _others(state)
+    said = [merge_rows.heard(state, region) for region in others if region != but]
     final = min((one.stamp for one in said), default=_LAST)
     rows = list(state.store.range(keys.table(b"L")[0], keys.change(final) + b"\0", rows_max))
-    opened = _first_open(state, final, len(said) + 1) if rows else None
+    opened = _first_open(state, final, len(others) + 1) if rows else None
     if opened is None:
         return []
     known = [dict(one.seen) | {one.stamp.region: _LAST.index} for one in said] + opened
@@ -369,75 +381,9 @@ def _first_open(state: State, final: Stamp, regions: int) -> list[dict[RegionId,
     return list(found.values())
 
 
-def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
-    """All rows are as another region had them: what we remember is in them, and what others did up to what it had.
-
-    Not so those of realms with other homes: they must not get twice what comes again when a cursor goes back.
-    """
-    for key, raw in list(state.store.range(*keys.table(b"L"))):
-        _forget(state, key, keys.stamp_of(key), merge_rows.CHANGE.decode(raw))
-    homes = {one.home for one in region_rows.realms(state).values()}
-    had = taking_over.seen(state)
-    for region, index in its:
-        if region in {origin, state.volume.region, *copied_from(state)}:
-            continue
-        if region in homes and index > dict(had).get(region, 0):
-            taking_over.tear(state, region, had)  # what it did at home meanwhile was not in these rows
-        known = region_rows.find_region(state, region)
-        if known is not None:
-            merged = _beyond(state, origin, known, index)
-            region_rows.put_region(state, replace(known, changed=state.index, applied=index, merged=merged))
-
-
-def _beyond(
-    state: State, origin: RegionId, region: RegionRecord, cursor: LogIndex
-) -> tuple[tuple[RealmId, LogIndex], ...]:
-    """The realms that were not copied from `origin`, and have more of a region than its new cursor says."""
-    if not all_apply_as(state, WITH_MIXTURES):
-        return ()
-    before = dict(region.merged)
-    others = (one.id for one in region_rows.realms(state).values() if one.merges and one.home != origin)
-    had = ((realm, max(region.applied, before.get(realm, region.applied))) for realm in sorted(others))
-    return tuple((realm, index) for realm, index in had if index > cursor)
-
-
-def forget_strays(state: State) -> None:
-    """What was merged in a realm that turned out to have one home is not taken back: that home's rows are to come."""
-    strayed = {one.id for one in region_rows.realms(state).values() if one.stray is not None}
-    strayed -= {one.id for one in region_rows.realms(state).values() if one.merges and one.root}
-    if not strayed or not all_apply_as(state, WITH_MIXTURES):
-        return
-    for key, raw in list(state.store.range(*keys.table(b"L"))):
-        record = merge_rows.CHANGE.decode(raw)
-        inodes = (state.find_inode(merge_rows.directory_of(state, one)) for one in realms.touched(record.operation))
-        found = {inode.number: inode.realm for inode in inodes if inode is not None}
-        strays = {number for number, realm in found.items() if realm in strayed}
-        if strays and not any(merges(state, realm) for realm in set(found.values()) - strayed):
-            _forget(state, key, keys.stamp_of(key), record)
-        elif strays and isinstance(record.operation, StoreData):
-            _forget_files(state, key, record, record.operation, strays)
-
-
-def _forget_files(state: State, key: bytes, record: ChangeRecord, op: StoreData, numbers: set[InodeNumber]) -> None:
-    """Remember a write as if these of its files had had a home."""
-    its = {k: old for k, old in record.before if k[:1] in b"IE" and keys.number_of(k) in numbers}
-    edit = files.ExtentEdit(state)
-    for extent in merge_rows.held(replace(record, before=tuple(its.items()), source=None)):
-        edit.release(extent)
-    edit.finish()
-    rest = replace(op, files=tuple(FileData(f.number) if f.number in numbers else f for f in op.files))
-    before = tuple(row for row in record.before if row[0] not in its)
-    state.put(key, merge_rows.CHANGE.encode(replace(record, changed=state.index, operation=rest, before=before)))
-
-
-def lacks_ours(state: State, origin: RegionId) -> bool:
-    """Whether a region has still to fetch what our users did: before that, its rows must not take the place of ours."""
-    known = region_rows.find_region(state, origin)
-    acked = LogIndex(0) if known is None else known.acked
-    return has_merging(state) and any(row.meant is not None for _, row in outbox.shipped(state, acked, 0, 1 << 62))
-
-
-def _forget(state: State, key: bytes, stamp: Stamp, record: ChangeRecord) -> None:
+def forget(state: State, key: bytes, record: ChangeRecord) -> None:
+    """The change in this row of table L will not be taken back."""
+    stamp = keys.stamp_of(key)
     edit = files.ExtentEdit(state)
     for extent in merge_rows.held(record):
         edit.release(extent)

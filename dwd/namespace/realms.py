@@ -18,7 +18,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX, REALMS_MAX
 from dwd.model.region import NO_REGION, ROOT_REALM, VOTERS_MIN, GeoLevel, RealmId, RealmMode, realm_id, realm_maker
-from dwd.namespace import keys, outbox, records, region_rows
+from dwd.namespace import keys, merge_rows, outbox, records, region_rows
 from dwd.namespace.commands import (
     Link,
     MakeNode,
@@ -33,7 +33,7 @@ from dwd.namespace.commands import (
     Unlink,
 )
 from dwd.namespace.outcomes import Done, Outcome, Refused
-from dwd.namespace.records import RealmRecord
+from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Confirm, PutRealm, SettleConflict
 from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
@@ -78,11 +78,20 @@ def may_change(state: State, operation: Shippable) -> RealmRecord | None:
 
 def is_taken_here(state: State, realm: RealmRecord) -> bool:
     """Whether users of this region may change what is in it; not while a whole sync puts other rows in their place."""
-    if realm.closed or realm.home == state.volume.region:
-        return not realm.closed
+    if realm.closed or (realm.merges and pledged_to(state)):
+        return False
+    if realm.home == state.volume.region:
+        return True
     if realm.mode is not RealmMode.ACTIVE_ACTIVE:
         return False
     return not (region_rows.is_copied(state, realm) or region_rows.is_witness(state))
+
+
+def pledged_to(state: State) -> list[RegionRecord]:
+    """The regions of which we lack what we have said that our next active-active change has seen (cuts.py)."""
+    said = dict(merge_rows.heard(state, state.volume.region).seen)
+    lacking = [one for one in region_rows.regions(state) if one.has_data and one.applied < said.get(one.id, 0)]
+    return lacking if lacking and all_apply_as(state, WITH_MIXTURES) else []
 
 
 def is_read_only(state: State, inode: Inode) -> bool:

@@ -6,7 +6,17 @@ import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex, VolumeId
 from dwd.model.inode import Inode
-from dwd.model.region import NO_REGION, ROOT_REALM, ConflictKind, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.region import (
+    NO_REGION,
+    ROOT_REALM,
+    ConflictKind,
+    GeoLevel,
+    RealmId,
+    RealmMode,
+    RegionId,
+    RegionStanding,
+    Seen,
+)
 from dwd.model.segment import Placed, Segment
 
 
@@ -97,6 +107,14 @@ class Contest(msgspec.Struct, frozen=True, array_like=True):
     number: InodeNumber
     conflict: tuple[ConflictKind, int, RegionId, RegionId, InodeNumber, bool] | None  # table x, from `kind` on
     names: tuple[tuple[InodeNumber, bytes, bytes], ...]  # (directory, name, the name that it wanted)
+
+
+class Cut(msgspec.Struct, frozen=True, array_like=True):
+    """A whole sync is of a snapshot without the active-active changes that are not settled (dwd.namespace.cuts)."""
+
+    clock: int  # ns since 1970: later than every change that the home had
+    steady: LogIndex  # of its log: rows that were put up to here are in the cut as they are there
+    unsettled: Seen | None  # of each region the first change that is left out; None: no cut can be made now
 
 
 class Acked(msgspec.Struct, frozen=True, array_like=True, tag=37):

@@ -13,7 +13,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import RealmId, RegionId, Seen
 from dwd.namespace.merkle import Leaf
-from dwd.namespace.region_commands import Contest, PutRealm
+from dwd.namespace.region_commands import Contest, Cut, PutRealm
 
 Place: TypeAlias = tuple[InodeNumber, int]  # all before this inode, and of it what is before this hash or byte
 
@@ -28,6 +28,12 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
     lasts: tuple[InodeNumber, ...] = ()  # the highest inode of those that each region has made
     doubted: tuple[RealmId, ...] = ()  # of the realms: the new home of one above them may not know them
     merging: tuple[RealmId, ...] | None = None  # those that are or were active-active; None: no tree is without them
+    cut: Cut | None = None  # None: it was not asked for, or who tells it is older
+
+    @property
+    def moment(self) -> LogIndex:
+        """Of its log: what was last changed up to here is sent as it is there."""
+        return self.upto if self.cut is None else self.cut.steady
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):

@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 import attrs
 from msgspec.structs import replace
 
-from dwd.model.errors import BadRequest, RegionRefused
+from dwd.model.errors import BadRequest, Overloaded, RegionRefused
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
@@ -35,6 +35,7 @@ _TAKE_OVER: Final = (
     "say `dwd region promote --path` of that directory, with --force if it asks for that, in a region whose "
     "`dwd geo ls` lists it"
 )
+AS_A_COPY: Final = "active-active directories have to be copied, too: it begins again"
 _PIECES_MAX: Final = 1024  # in one segment
 
 Piece: TypeAlias = tuple[InodeNumber, int, int]  # (file, offset, length)
@@ -129,7 +130,7 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
             f"it does not know realm {over[0]}, and a node here may be too old to give that up: start every node of "
             "this region with this version, or remove it"
         )
-    return Transfer(region, begun.upto, realms=realms, seen=begun.seen)
+    return Transfer(region, begun.upto, realms=realms, seen=begun.seen, cut=begun.cut)
 
 
 def catch_up(
@@ -150,12 +151,13 @@ class _CatchUp:
         self._begun = begun
         self._state = state
         self._region = region
-        self._upto = begun.upto
+        self._upto = begun.moment
         self._gone: list[InodeNumber] = []
 
     def steps(self) -> Generator[Step, Answer, None]:
         yield opening(self._state, self._region, self._begun)
-        if merging.has_merging(self._state) and self._region not in merging.copied_from(self._state):
+        is_copy = self._region in merging.copied_from(self._state)
+        if merging.has_merging(self._state) and not is_copy:
             yield from self._merge()
         place: Place = (ROOT, 0)
         while place[0] < EVERY_INODE:
@@ -164,6 +166,8 @@ class _CatchUp:
         while place[0] < EVERY_INODE:
             place = yield from self._name_some(place)
         yield from self._remove()
+        if not is_copy and self._region in merging.copied_from(self._state):
+            raise Overloaded(AS_A_COPY)
         yield replace(opening(self._state, self._region, self._begun), through=EVERY_INODE)
 
     def _merge(self) -> Generator[Step, Answer, None]:

@@ -180,7 +180,8 @@ def abandoned(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> lis
     """Realms that we have from a region that has dissolved them: its whole sync would pass their changes by.
 
     Until the home above them has said whether it knows them, ours stay a moment, which can be taken over. There is
-    nothing to wait for if that home is the one that tells, and has not lost.
+    nothing to wait for if that home is the one that tells, and has not lost; nor for an active-active one that is being
+    copied: it is no moment, and no word of that home passes the copy.
     """
     known, gone = region_rows.realms(state), {op.id for op in told if not op.root}
     claims = (op for op in told if op.root and op.home == origin and op.id in known)
@@ -188,7 +189,7 @@ def abandoned(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> lis
 
     def is_open(realm: RealmRecord) -> bool:
         above = next((one for one in outwards(state, realm) if one.id not in gone), known[ROOT_REALM])
-        return above.id not in its_own
+        return above.id not in its_own and not (realm.merges and region_rows.is_copied(state, realm))
 
     return [one for one in known.values() if one.root and one.home == origin and one.id in gone and is_open(one)]
 

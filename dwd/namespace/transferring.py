@@ -15,12 +15,13 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.namespace import files, keys, merge_rows, merging, policies, region_rows, taking_over
+from dwd.namespace import cuts, files, forgetting, keys, merge_rows, merging, policies, region_rows, taking_over
 from dwd.namespace.commands import Transfer
 from dwd.namespace.epochs import check_epoch
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import TakeMixture
+from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.tree import check_kind
 
@@ -35,17 +36,15 @@ def transfer(state: State, op: Transfer) -> Done:
     if any(moment > op.upto for _, moment in origin.copied):
         raise NamespaceRefusal(errno.ESTALE)  # a later sync has begun
     _check(state, op)
+    cuts.check(state, op)
     if not origin.torn:
         taking_over.tear(state, op.region, taking_over.seen(state))
     taking_over.hear_at_last(state, op.region, op.upto, op.realms)
-    if op.realms and not op.through:
-        merging.forget_strays(state)
-    if not op.through and _has_of_the_removed(state, op):
-        taking_over.copy_all(state, op.region)
+    if not op.through:
+        _open(state, op)
     for row in op.inodes:
         put_inode(state, row)
-    for contest in op.contests:
-        merge_rows.put_contest(state, contest)
+    _put_contests(state, op)
     for number, name, value in op.xattrs:
         _put_xattr(state, number, name, value)
     for parent, name, number in op.entries:
@@ -54,6 +53,16 @@ def transfer(state: State, op: Transfer) -> Done:
     orphans = tuple(number for number in op.removed if _remove(state, number))
     _note(state, op)
     return Done(orphans=orphans)
+
+
+def _open(state: State, op: Transfer) -> None:
+    """What the first of a sync means for active-active realms; those in the middle say nothing of them."""
+    if op.realms:
+        forgetting.forget_strays(state)
+    if _has_of_the_removed(state, op):
+        taking_over.copy_all(state, op.region)
+    if op.cut is not None and op.region in merging.copied_from(state):
+        cuts.begin(state, op, op.cut)
 
 
 def _has_of_the_removed(state: State, op: Transfer) -> bool:
@@ -102,6 +111,16 @@ def put_inode(state: State, row: Inode) -> None:
         known = files.resize(state, known, row.size)
     ours = {"allocated": known.allocated, "protection": known.protection, "read_level": known.read_level}
     state.put_inode(replace(row, changed=state.index, **ours))
+
+
+def _put_contests(state: State, op: Transfer) -> None:
+    """In the place of what conflicts had left of these inodes here."""
+    merged = (row.number for row in op.inodes if merging.merges(state, row.realm))
+    ours = [one for number in merged if (one := merge_rows.contest(state, number)) is not None]
+    for contest in ours if ours and all_apply_as(state, WITH_MIXTURES) else ():
+        merge_rows.end_contest(state, contest)
+    for contest in op.contests:
+        merge_rows.put_contest(state, contest)
 
 
 def _put_xattr(state: State, number: InodeNumber, name: bytes, value: bytes | None) -> None:
@@ -166,13 +185,16 @@ def _note(state: State, op: Transfer) -> None:
             region_rows.put_region(state, replace(origin, changed=state.index, copied=copied))
         return
     marks, begins_anew = ((op.upto, state.index),), op.region in merging.copied_from(state)
-    done = replace(origin, changed=state.index, applied=op.upto, torn=False, basis=(), copied=(), marks=marks)
-    region_rows.put_region(state, done)
+    if begins_anew and op.cut is not None:
+        cuts.end(state, op, origin)
+    else:
+        done = replace(origin, changed=state.index, applied=op.upto, torn=False, basis=(), copied=(), marks=marks)
+        region_rows.put_region(state, done)
     known = list(region_rows.realms(state).values())
     told = {realm.id for realm in op.realms if realm.home == op.region}
     ours = {realm.id for realm in known if realm.home == op.region} & told
-    if begins_anew and any(realm.merges for realm in known if realm.id in ours):
-        merging.begin_anew(state, op.region, op.seen)
+    if begins_anew and op.cut is None and any(realm.merges for realm in known if realm.id in ours):
+        forgetting.begin_anew(state, op.region, op.seen)
     for realm in known:
         if taking_over.whole(state, realm) in ours:
             region_rows.put_realm(

@@ -80,6 +80,8 @@ class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
 class BeginSync(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """Open a snapshot of the other region's state, in the place of any that was open for us -> SyncBegun."""
 
+    cut: bool = False  # its active-active realms are to be copied: as far as they are settled (dwd.namespace.cuts)
+
 
 class AskSync(msgspec.Struct, frozen=True, array_like=True, tag=21):
     """A question about that snapshot -> SyncAnswer. May be asked again."""

@@ -14,6 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from dwd.adapters.sqlite_store import SqliteStore
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.namespace.store import Store
+from dwd.namespace.store_layered import LayeredStore
 from dwd.namespace.store_memory import MemoryStore
 
 VOLUME = VolumeId(b"contract-of-store")
@@ -229,6 +230,23 @@ class MemoryMachine(StoreMachine[MemoryStore]):
         self.store = MemoryStore()
 
 
+class LayeredMachine(StoreMachine[LayeredStore]):
+    """Changes over rows that stay as they are."""
+
+    @initialize(below=st.dictionaries(_KEYS, _VALUES, max_size=8))
+    def make(self, below: dict[bytes, bytes]) -> None:
+        """Begin with some rows."""
+        self.rows, self.below, self.model = below, MemoryStore(), dict(below)
+        for row in below.items():
+            self.below.put(*row)
+        self.store = LayeredStore(self.below)
+
+    @invariant()
+    def below_is_only_read(self) -> None:
+        """It is a snapshot."""
+        assert dict(self.below.range(LEAST, GREATEST)) == self.rows
+
+
 class SqliteMachine(StoreMachine[SqliteStore]):
     """The durable one, with every interleaving of the steps of a flush, and with crashes between them."""
 
@@ -305,5 +323,7 @@ class SqliteMachine(StoreMachine[SqliteStore]):
 
 TestMemoryMachine = MemoryMachine.TestCase
 TestMemoryMachine.settings = _FAST
+TestLayeredMachine = LayeredMachine.TestCase
+TestLayeredMachine.settings = _FAST
 TestSqliteMachine = SqliteMachine.TestCase
 TestSqliteMachine.settings = _FAST

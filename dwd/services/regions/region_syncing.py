@@ -17,20 +17,23 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import BadRequest, DwError, Overloaded, RegionRefused, Unreachable
+from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.namespace import merging, region_rows, strays
+from dwd.namespace import cuts, merging, region_rows, strays
 from dwd.namespace.commands import FileData, StoreData, Transfer
+from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
 from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Differing, Fetch, Merge, Step, catch_up, opening
+from dwd.namespace.sync_receiving import AS_A_COPY, Answer, Differing, Fetch, Merge, Step, catch_up, opening
 from dwd.services.regions.region_descending import ask
 from dwd.services.regions.region_pulling import RegionPuller, Stored, Way
 from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.wire.region_messages import (
+    AskFeed,
     AskSync,
     BeginSync,
+    Feed,
     FetchFiles,
     RegionReply,
     RegionRequest,
@@ -45,8 +48,13 @@ _ANSWER_S_MAX: Final = 60.0
 _AT_ONCE_MAX: Final = 8  # segments on their way; then the next step waits
 _AGAIN_S: Final = 1.0
 _REST_S_MAX: Final = 30.0  # between two that fail for what does not end by itself: each is a command at the home
+_SETTLING_S_MAX: Final = 8.0  # likewise for a cut: the home remembers all that comes between two
 _TRIES_MAX: Final = 300  # of bytes, while the other region cannot be reached; then the sync is broken off
 _DESCENTS_MAX: Final = 3  # each reads all rows in both regions: a sync that is broken off more often goes on without
+_UNSETTLED: Final = (
+    "its active-active directories are copied when all regions have seen what was changed there lately: that takes "
+    "seconds, unless one is away, and then until it is back or removed"
+)
 _TO_COME: Final = Protection(1, 0)
 
 Descend: TypeAlias = Callable[[Way, SyncBegun], Awaitable[Differing | None]]
@@ -96,16 +104,18 @@ class RegionSyncer:
             _log.warning("a whole sync of region %d is broken off: %s", self._way.region, failure)
         self._progress.problem = str(failure)
         is_passing = isinstance(failure, Unreachable | Overloaded)
-        self._progress.rest_s = _AGAIN_S if is_passing else min(max(2 * self._progress.rest_s, _AGAIN_S), _REST_S_MAX)
+        longest_s = _AGAIN_S if is_passing else _SETTLING_S_MAX if isinstance(failure, NothingToDo) else _REST_S_MAX
+        self._progress.rest_s = min(max(2 * self._progress.rest_s, _AGAIN_S), longest_s)
         await trio.sleep(self._progress.rest_s)
 
     async def _sync(self) -> None:
-        while hindrance := self._hindrance():
-            self._progress.problem = hindrance
-            await trio.sleep(_AGAIN_S)
+        await self._until_unhindered()
         copied = merging.copied_from(self._metadata.state)
-        begun = await self._ask(BeginSync(), SyncBegun)
-        opening(self._metadata.state, self._way.region, begun.begun)  # a refusal stays shown, and costs no descent
+        wants_cut = self._way.region in copied and all_nodes_are(self._metadata.state, WITH_MIXTURES)
+        begun = await self._ask(BeginSync(wants_cut), SyncBegun)
+        first = opening(self._metadata.state, self._way.region, begun.begun)  # a refusal costs no descent
+        if first.cut is not None:
+            await self._check_cut(first)
         self._progress.problem = ""
         differing = await self._differing(begun)
         doubts = None if self._progress.compared is None else self._progress.compared.verdict.doubts
@@ -115,9 +125,28 @@ class RegionSyncer:
             await self._log(told)  # now the state knows of every new home, and what is here and not there
         self._progress.whole = False
         if merging.copied_from(self._metadata.state) != copied:
-            raise Overloaded("active-active directories have to be copied, too: it begins again")
+            raise Overloaded(AS_A_COPY)
         await self._keeping.keep(self._way.region)
         await self._perform(steps, begun)
+
+    async def _until_unhindered(self) -> None:
+        """Now and then we hear what it says of realms: the copy that is waited for may be waiting for just that."""
+        state, region, due = self._metadata.state, self._way.region, trio.current_time() + _REST_S_MAX
+        while hindrance := self._hindrance():
+            self._progress.problem = hindrance
+            await trio.sleep(_AGAIN_S)
+            if trio.current_time() >= due and region not in merging.copied_from(state):
+                await self._log(opening(state, region, (await self._ask(BeginSync(), SyncBegun)).begun))
+                due = trio.current_time() + _REST_S_MAX
+
+    async def _check_cut(self, first: Transfer) -> None:
+        """Give our word, by which more gets settled. Raises NothingToDo: too little is so far."""
+        await self._log(first)
+        if not cuts.is_enough(self._metadata.state, first):
+            raise NothingToDo(_UNSETTLED)
+        for region, after in cuts.to_ask(self._metadata.state, first):
+            if (await ask(self._way.calls, region, AskFeed(after, 0.0, self._way.rate()), Feed, _ANSWER_S_MAX)).torn:
+                raise NothingToDo(_UNSETTLED)
 
     async def _differing(self, begun: SyncBegun) -> Differing | None:
         """None: every inode is to be listed."""
@@ -134,7 +163,7 @@ class RegionSyncer:
         state, region = self._metadata.state, self._way.region
         copied = merging.copied_from(state)
         if region in copied:
-            return "what was changed here has to be there first" if merging.lacks_ours(state, region) else ""
+            return "what was changed here has to be there first" if cuts.lacks_ours(state, region) else ""
         return "active-active directories have to come from their home first" if copied else ""
 
     async def _perform(self, steps: Generator[Step, Answer, None], begun: SyncBegun) -> None:
@@ -152,7 +181,7 @@ class RegionSyncer:
                         await self._log_all(0)  # what is asked next depends on it
                         answer = (await self._ask(AskSync(begun.sync, step, self._way.rate()), SyncAnswer)).portion
                     case Fetch():
-                        answer = self._promise(step, begun.begun.upto, nursery)
+                        answer = self._promise(step, begun.begun.moment, nursery)
                     case Merge():
                         await self._merge(step.upto)
                     case Transfer():

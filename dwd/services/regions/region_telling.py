@@ -12,10 +12,12 @@ from typing import Final, TypeVar
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.model.errors import NothingToDo
+from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
-from dwd.namespace import comparing, merkle
+from dwd.namespace import comparing, cuts, merkle
 from dwd.namespace.region_commands import AwaitSync
 from dwd.namespace.sessions import WITH_AWAITED_SYNCS, all_nodes_are
 from dwd.namespace.state import State
@@ -49,6 +51,7 @@ class _Sync:
     tree: merkle.Tree
     single_home_tree: merkle.Tree
     asked: float
+    moment: LogIndex  # as Begun says it
     lock: trio.Lock = attrs.field(factory=trio.Lock)
     is_over: bool = False  # a question that reads every inode is not to keep the next sync waiting
 
@@ -64,12 +67,16 @@ class Telling:
         self._open_snapshot = open_snapshot
         self._syncs: dict[RegionId, _Sync] = {}
 
-    async def begin(self, region: RegionId, _: BeginSync) -> SyncBegun:
+    async def begin(self, region: RegionId, request: BeginSync) -> SyncBegun:
         """Begin one, in the place of any other of that region. Raises Unreachable: what is new is not known here."""
         if all_nodes_are(self._metadata.state, WITH_AWAITED_SYNCS):
             await self._metadata.perform(AwaitSync(region))
         sync = await self._open(region)
-        return SyncBegun(sync.id, begin(sync.state))
+        begun = begin(sync.state)
+        if request.cut:
+            sync.state, cut = await self._ask(region, sync.id, lambda sync, _: cuts.cut(sync.state, region))
+            begun, sync.moment = replace(begun, cut=cut), cut.steady
+        return SyncBegun(sync.id, begun)
 
     async def begin_comparing(self, region: RegionId) -> ComparingBegun:
         """The same of a comparison. Raises NothingToDo, too: a whole sync is under way here."""
@@ -89,7 +96,8 @@ class Telling:
         state = await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
         me = state.volume.region
         tree, part = (merkle.Tree(state, comparing.realms_of(state, me, single_home=one)) for one in (False, True))
-        self._syncs[region] = sync = _Sync(secrets.randbits(_SYNC_BITS), stack, state, tree, part, trio.current_time())
+        number, now = secrets.randbits(_SYNC_BITS), trio.current_time()
+        self._syncs[region] = sync = _Sync(number, stack, state, tree, part, now, state.volume.changed)
         return sync
 
     async def answer(self, region: RegionId, request: AskSync) -> SyncAnswer:
@@ -99,7 +107,7 @@ class Telling:
     async def laid(self, region: RegionId, request: FetchFiles) -> Laid:
         """Where those bytes were, if they are asked for as of the snapshot that is open for that region."""
         sync = self._syncs.get(region)
-        if sync is None or request.origin is not None or request.moment != sync.state.volume.changed:
+        if sync is None or request.origin is not None or request.moment != sync.moment:
             return {}
         with suppress(NothingToDo):
             return await self._ask(region, sync.id, lambda sync, _: laid(sync.state, request.files))

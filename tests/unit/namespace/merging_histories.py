@@ -29,7 +29,18 @@ from dwd.namespace.commands import (
 from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import list_directory
 from dwd.namespace.region_commands import Confirm, SettleChanges
-from tests.unit.namespace.merging_sites import DIRECTORY, FILE, LINK, Site, exchange, quieten, sites, sync, write
+from tests.unit.namespace.merging_sites import (
+    DIRECTORY,
+    FILE,
+    LINK,
+    Site,
+    copy_rows,
+    exchange,
+    quieten,
+    sites,
+    sync,
+    write,
+)
 
 Choose: TypeAlias = Callable[[int], int]  # a number below the one that is given
 
@@ -57,10 +68,9 @@ class History:
         """One of them."""
         return choices[self.choose(len(choices))]
 
-    def act(self, site: Site) -> None:
-        """A user of a region does something to what is there."""
-        entries = _entries(site)
-        operation = self._operation(site, entries)
+    def act(self, site: Site, operation: Operation | None = None) -> None:
+        """A user of a region does this, or something to what is there."""
+        operation = operation or self._operation(site, entries_of(site))
         before = _tokens(site)
         self.log.append((site.number, operation))
         outcome = site.outcome(operation, self.now)
@@ -119,7 +129,7 @@ class History:
             site.do(SettleChanges(), self.now)
             site.housekeep(self.now)
         else:
-            directories = [number for _, _, number, is_directory in _entries(site) if is_directory]
+            directories = [number for _, _, number, is_directory in entries_of(site) if is_directory]
             if directories:
                 number = directories[self.choose(len(directories))]
                 site.do(SetPolicy(number, (None, Protection(1, 1))[self.choose(2)]), self.now)
@@ -146,7 +156,7 @@ class History:
         assert merge_rows.lost_updates(first.state) == 0
         for site in self.sites:
             site.check()
-            there = {number for _, _, number, _ in _entries(site)}
+            there = {number for _, _, number, _ in entries_of(site)}
             assert len(there) + 1 + len(list(site.state.orphans())) == site.state.volume.inodes, "something is nowhere"
         lost = self.written - self.removed - _tokens(first)
         assert not lost, f"nobody removed {sorted(lost)}"
@@ -200,9 +210,11 @@ class RoughHistory(History):
         for site in self.sites:
             site.do(site.about(new.number, RegionStanding.ACTIVE), self.now)
         self.sites.append(new)
+        new.group = gone.group
+        new.group[new.number] = new
         for site in self.sites:
             site.do(site.about(gone.number, RegionStanding.REMOVED), self.now)
-        sync(new, self.sites[0], self.now)
+        copy_rows(new, self.sites[0], self.now)
 
     def finish(self) -> None:
         """With clocks that agree."""
@@ -211,10 +223,10 @@ class RoughHistory(History):
 
     def _conflicts(self, site: Site) -> object:
         """Of all that is there: a region that joins is told nothing of what was gone by then."""
-        return [merge_rows.contest(site.state, number) for _, _, number, _ in _entries(site)]
+        return [merge_rows.contest(site.state, number) for _, _, number, _ in entries_of(site)]
 
 
-def _entries(site: Site) -> list[tuple[InodeNumber, bytes, InodeNumber, bool]]:
+def entries_of(site: Site) -> list[tuple[InodeNumber, bytes, InodeNumber, bool]]:
     """Directory, name and inode of all that is there."""
     found: list[tuple[InodeNumber, bytes, InodeNumber, bool]] = []
     pending = [ROOT]
@@ -229,7 +241,7 @@ def _entries(site: Site) -> list[tuple[InodeNumber, bytes, InodeNumber, bool]]:
 
 def _tokens(site: Site) -> set[bytes]:
     """What was written, as far as a file has it."""
-    files = {number for _, _, number, _ in _entries(site) if site.state.inode(number).is_regular}
+    files = {number for _, _, number, _ in entries_of(site) if site.state.inode(number).is_regular}
     contents = [site.read(number) for number in files]
     return {raw[at : at + TOKEN] for raw in contents for at in range(0, len(raw), TOKEN)} - {bytes(TOKEN)}
 

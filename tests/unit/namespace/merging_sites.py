@@ -1,5 +1,6 @@
 """Regions in memory that may all change one tree: what one did reaches another when a test says so."""
 
+import copy
 import errno
 import stat
 from itertools import accumulate, count, permutations
@@ -10,8 +11,9 @@ from dwd.model.ids import EVERY_INODE, ROOT, BrickId, Epoch, InodeNumber, LogInd
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
 from dwd.model.segment import Extent, Segment
-from dwd.namespace import keys, merging, outbox, region_rows, sync_sending
+from dwd.namespace import cuts, keys, merging, outbox, region_rows, sync_sending
 from dwd.namespace.apply import apply
+from dwd.namespace.awaited_segments import AwaitedSegments
 from dwd.namespace.commands import (
     Command,
     FileData,
@@ -26,14 +28,14 @@ from dwd.namespace.commands import (
     StoreData,
     Transfer,
 )
-from dwd.namespace.outcomes import Done, Outcome
+from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.queries import extents_within, list_directory, list_xattrs
-from dwd.namespace.region_commands import Confirm, EnterRegions, FoundRegions, MergeByName, PutRealm, PutRegion
+from dwd.namespace.region_commands import Acked, Confirm, EnterRegions, FoundRegions, MergeByName, PutRealm, PutRegion
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.survey import survey
-from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Differing, Fetch, Merge, Step, catch_up
+from dwd.namespace.sync_messages import Begun, Wanted
+from dwd.namespace.sync_receiving import Answer, Differing, Fetch, Merge, Step, catch_up, opening
 from tests.unit.namespace.compaction import plan_compaction, plan_inline
 from tests.unit.namespace.sites import descended
 
@@ -60,10 +62,19 @@ def _region(number: int) -> PutRegion:
 class Site:
     """One region."""
 
-    def __init__(self, number: int, of: int, skew: int = 0, mode: RealmMode = RealmMode.ACTIVE_ACTIVE) -> None:
+    def __init__(
+        self,
+        number: int,
+        of: int,
+        skew: int = 0,
+        mode: RealmMode = RealmMode.ACTIVE_ACTIVE,
+        realms: tuple[PutRealm, ...] = (),
+    ) -> None:
+        """`realms`: what it is told when it joins, if there are more than the root's."""
         self.number = RegionId(number)
         self.skew = skew  # of its clock, in ns
         self.state = State(MemoryStore())
+        self.group: dict[RegionId, Site] = {self.number: self}  # whom it can ask: one map for all
         self.index = 0
         self.clock = 0
         realm = PutRealm(ROOT_REALM, ROOT, RegionId(1), 1, mode, GeoLevel.LOCAL)
@@ -75,7 +86,7 @@ class Site:
                 self.do(region, 0)
             self.do(realm, 0)
         else:
-            self.do(EnterRegions(GROUP, self.number, SEED, regions, (realm,)), 0)
+            self.do(EnterRegions(GROUP, self.number, SEED, regions, realms or (realm,)), 0)
         self.do(MergeByName(), 0)
         self.begun = LogIndex(self.index)
 
@@ -104,6 +115,11 @@ class Site:
         record = region_rows.find_region(self.state, other.number)
         assert record is not None
         return record.applied
+
+    def is_member(self, other: "Site") -> bool:
+        """Whether another region knows this one, and has not removed it."""
+        record = region_rows.find_region(other.state, self.number)
+        return record is not None and record.is_present
 
     def is_torn(self, other: "Site") -> bool:
         """Whether a whole sync of another has to come, or to end."""
@@ -137,8 +153,11 @@ class Site:
         """A crash: what is not in the store is gone."""
         self.state = State(self.state.store)
 
-    def housekeep(self, now: int) -> None:
-        """What a region does for itself: it forgets what was removed, and packs bytes anew."""
+    def housekeep(self, now: int, *, has_room: bool = False) -> None:
+        """What a region does for itself: it forgets what was removed, and packs bytes anew.
+
+        `has_room`: for dead segments that another region has not said to have.
+        """
         self.do(Reap(tuple(self.state.orphans())), now)
         for plan in (plan_inline(self.state, _NONE), plan_compaction(self.state, SegmentId(0), _NONE)[0]):
             if plan.moves:
@@ -146,7 +165,10 @@ class Site:
                 ends = accumulate((move.extent.length for move in plan.moves), initial=0)
                 moves = tuple(move.relocation(at) for move, at in zip(plan.moves, ends, strict=False))
                 self.do(Relocate(segment, moves), now)
-        garbage = tuple(segment.id for segment in self.state.segments(b"G"))
+        awaited = AwaitedSegments(self.state)
+        while has_room and awaited.read_on():
+            pass
+        garbage = tuple(one.id for one in self.state.segments(b"G") if not (has_room and awaited.is_awaited(one)))
         for number in garbage:
             del WRITTEN[number]
         self.do(ForgetSegments(garbage), now)
@@ -233,6 +255,9 @@ def sites(
 ) -> list[Site]:
     """So many regions that share an empty tree; the last, if they are `late`, need a whole sync of it first."""
     made = [Site(n + 1, number, skews[n], mode) for n in range(number)]
+    group = {site.number: site for site in made}
+    for site in made:
+        site.group = group
     for site in made[1 : number - late]:
         for other in made:
             if other is not site:
@@ -242,18 +267,62 @@ def sites(
     return made
 
 
+def copy_rows(site: Site, origin: Site, now: int) -> None:
+    """A whole sync that brings active-active realms: it is tried until the home has heard enough for a cut."""
+    for _ in range(3):
+        sync(site, origin, now)
+        if not site.is_torn(origin):
+            return
+        quieten([one for one in origin.group.values() if one.is_member(origin)], now)
+    raise AssertionError("it does not end")
+
+
 def sync(site: Site, origin: Site, now: int) -> None:
     """Have all rows of another region as they are there, with their bytes in segments of our own."""
     found = descended(origin.state, site)
     drive(site, origin, now, found[0] if found else None)
 
 
+def _opened(site: Site, origin: Site, now: int) -> tuple[Site, Begun] | None:
+    """What a whole sync is made from, as RegionSyncer has it. None: it cannot begin yet."""
+    begun, copied = sync_sending.begin(origin.state), merging.copied_from(site.state)
+    if origin.number not in copied:
+        if not copied:
+            return origin, begun
+        site.do(opening(site.state, origin.number, begun), now)
+        return None
+    if cuts.lacks_ours(site.state, origin.number) and not _has_all(origin, site, now):
+        return None
+    snapshot = copy.copy(origin)
+    snapshot.state, cut = cuts.cut(origin.state, site.number)
+    begun = replace(begun, cut=cut)
+    first = opening(site.state, origin.number, begun)
+    if site.outcome(first, now) == Refused(errno.ETIME) or not cuts.is_enough(site.state, first):
+        return None
+    asked = ((origin.group[region], after) for region, after in cuts.to_ask(site.state, first))
+    answers = (site.is_member(one) and outbox.reaches_back(one.state, after) for one, after in asked)
+    return (snapshot, begun) if all(answers) else None
+
+
+def _has_all(origin: Site, site: Site, now: int) -> bool:
+    """Whether it has all that is in its way, when it has said how far it is."""
+    site.do(Acked(origin.number, origin.cursor(site)), now)
+    return not cuts.lacks_ours(site.state, origin.number)
+
+
 def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps: int = 1 << 30) -> list[Step]:
     """So many steps of a whole sync that goes by that descent, or lists all; says which they were."""
-    going = catch_up(site.state, origin.number, sync_sending.begin(origin.state), None, differing)
+    opened = _opened(site, origin, now)
+    if opened is None:
+        return []
+    snapshot, begun = opened
+    copied = merging.copied_from(site.state)
+    going = catch_up(site.state, origin.number, begun, None, differing)
     answer: Answer = None
     told: list[Step] = []
     for _ in range(steps):
+        if len(told) == 1 and merging.copied_from(site.state) != copied:
+            return drive(site, origin, now, differing, steps)  # it begins again
         try:
             step = going.send(answer)
         except StopIteration:
@@ -262,9 +331,9 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
         told.append(step)
         match step:
             case Wanted():
-                answer = sync_sending.answer(origin.state, step)
+                answer = sync_sending.answer(snapshot.state, step)
             case Fetch(pieces=pieces):
-                raw = [origin.read(number)[offset : offset + length] for number, offset, length in pieces]
+                raw = [snapshot.read(number)[offset : offset + length] for number, offset, length in pieces]
                 ends = list(accumulate(map(len, raw), initial=0))
                 files = [FileData(n, ((o, length, at),)) for (n, o, length), at in zip(pieces, ends, strict=False)]
                 answer = StoreData(stored(b"".join(raw)), tuple(files))

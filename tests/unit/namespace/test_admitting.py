@@ -12,7 +12,18 @@ from dwd.namespace.commands import FileData, Rename, StoreData, Unlink
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.realms import next_realm, shown
 from dwd.namespace.region_commands import PutRealm, PutRegion
-from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, exchange, make, sites, stored, sync, write
+from tests.unit.namespace.merging_sites import (
+    DIRECTORY,
+    Site,
+    copy_rows,
+    drive,
+    exchange,
+    make,
+    sites,
+    stored,
+    sync,
+    write,
+)
 
 SHARED, OURS, PLAIN, OWNED = map(InodeNumber, range(2, 6))  # /shared, /shared/f, /plain, /plain/f
 
@@ -124,8 +135,8 @@ def test_strays_go_where_the_new_home_takes_over_as_active_active() -> None:
     assert [site.read(OWNED) for site in all_sites] == [b"old"] * 3
 
 
-def test_a_cursor_that_goes_back_brings_nothing_twice() -> None:
-    """It does so for the realm whose rows were copied. In another a directory would become one with itself."""
+def test_a_copy_brings_nothing_twice() -> None:
+    """Neither to the realm whose rows were copied nor to another: there a directory would become one with itself."""
     all_sites = eu, us, asia = _regions()
     _promote(us)
     exchange(all_sites, 3)
@@ -135,15 +146,28 @@ def test_a_cursor_that_goes_back_brings_nothing_twice() -> None:
     make(asia, b"f", 6, parent=folder)
     asia.do(Rename(folder, b"f", folder, b"g"), 7)
     make(asia, b"again", 8, parent=PLAIN)
-    before = eu.cursor(asia)
     eu.fetch(us, 9)
     eu.fetch(asia, 9)
     taking_over.copy_all(eu.state, us.number)
     sync(eu, us, 10)
-    assert eu.cursor(asia) == before
-    assert eu.state.find_entry(PLAIN, b"again") is None
+    assert eu.is_torn(us), "the home lacks what has been merged here"
+    copy_rows(eu, us, 10)
     _assert_alike(all_sites)
     assert not any(eu.state.store.range(*keys.table(b"a")))
+
+
+def test_a_copy_passes_nothing_by_in_the_realms_of_another_home() -> None:
+    """The region that is copied from has just changed one."""
+    all_sites = eu, us, _ = _regions()
+    _promote(us)
+    exchange(all_sites, 3)
+    _open(us, PLAIN, 4)
+    make(us, b"x", 5, parent=SHARED)
+    sync(eu, us, 6)
+    assert eu.outcome(Unlink(SHARED, b"f"), 6) == Refused(errno.EROFS), "it has said that it has seen x"
+    copy_rows(eu, us, 7)
+    _assert_alike(all_sites)
+    eu.do(Unlink(SHARED, b"x"), 40)
 
 
 def test_an_overrun_outbox_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
-from dwd.namespace import change_effects, merge_rows, merging, outbox, region_rows, resolving
+from dwd.namespace import change_effects, cuts, merge_rows, merging, outbox, region_rows, resolving
 from dwd.namespace.commands import (
     FileData,
     MakeNode,
@@ -27,6 +27,7 @@ from tests.unit.namespace.merging_sites import (
     DIRECTORY,
     FILE,
     Site,
+    copy_rows,
     exchange,
     make,
     quieten,
@@ -233,7 +234,7 @@ def test_a_region_that_comes_late() -> None:
     assert asia.outcome(MakeNode(ROOT, b"early", asia.next_number(), FILE, 0, 0), NOON) == Refused(errno.EROFS)
     assert asia.fetch(us, NOON + 3) == 0
     exchange([eu, us], NOON + 3)
-    sync(asia, eu, NOON + 4)
+    copy_rows(asia, eu, NOON + 4)
     assert asia.tree() == eu.tree()
     make(asia, b"new", NOON + 5)
     asia.do(write(number, 0, b"as"), NOON + 6)
@@ -248,11 +249,11 @@ def test_a_region_that_has_fallen_behind(both: list[Site], monkeypatch: pytest.M
     """What it did is at the home before the home's rows take the place of its own; a change is never dropped."""
     eu, us = both
     us.do(write(FIRST, 0, b"us"), NOON + 1)
-    assert merging.lacks_ours(us.state, eu.number)
+    assert cuts.lacks_ours(us.state, eu.number)
     eu.fetch(us, NOON + 2)
     us.do(Acked(eu.number, eu.cursor(us)), NOON + 2)
     make(eu, b"new", NOON + 3)
-    assert not merging.lacks_ours(us.state, eu.number)
+    assert not cuts.lacks_ours(us.state, eu.number)
     sync(us, eu, NOON + 4)
     assert us.tree() == eu.tree()
     assert us.kept() == 0

@@ -13,7 +13,18 @@ from dwd.namespace.sync_descending import is_worth_it
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import Differing
 from tests.unit.namespace import sites as homes
-from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, exchange, make, quieten, sites, sync, write
+from tests.unit.namespace.merging_sites import (
+    DIRECTORY,
+    Site,
+    copy_rows,
+    drive,
+    exchange,
+    make,
+    quieten,
+    sites,
+    sync,
+    write,
+)
 
 
 def _with_shared() -> tuple[list[Site], InodeNumber]:
@@ -75,7 +86,7 @@ def test_what_a_removed_region_told_only_the_home_is_copied() -> None:
     for site in (eu, us):
         site.do(site.about(asia.number, RegionStanding.REMOVED), 6)
     assert us.fetch(eu, 7) == 0
-    sync(us, eu, 8)
+    copy_rows(us, eu, 8)
     eu.do(write(file, 2, b" again"), 9)
     assert _agreed([eu, us])[b"/shared/f"] == b"eu again"
 

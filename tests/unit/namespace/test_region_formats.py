@@ -6,8 +6,9 @@ from msgspec.structs import replace
 
 from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
-from dwd.namespace.commands import Replicate, decode_command
+from dwd.namespace.commands import Replicate, Transfer, decode_command, encode_command
 from dwd.namespace.records import RealmRecord
+from dwd.namespace.region_commands import Cut
 from tests.unit.namespace.test_formats import REALM, RECORDS, SHIPPED, command, pinned
 
 WITH_REALMS: Final = {"PutRealm", "EnterRegions", "Replicate", "Transfer"}  # they name one
@@ -63,4 +64,13 @@ def test_what_differs_from_before() -> None:
     assert differing("records_v1.11.txt", "records_v1.12.txt") == {"R", "R-limited", "R-passed"}
     assert differing("commands_v1.17.txt", "commands_v1.18.txt") == {"TakeMixture"}
     assert differing("commands_v1.18.txt", "commands_v1.19.txt") == WITH_REALMS
+    assert differing("commands_v1.19.txt", "commands_v1.20.txt") == {"Transfer"}
     assert differing("records_v1.12.txt", "records_v1.13.txt") == {"R", "R-limited", "R-passed"}
+
+
+def test_the_cut_of_a_copy() -> None:
+    """The examples have none, as older logs."""
+    cut = Cut(5, LogIndex(9), ((RegionId(2), LogIndex(7)),))
+    raw = encode_command(command(Transfer(RegionId(1), LogIndex(12), cut=cut)))
+    assert bytes.fromhex("93050991920207") in raw
+    assert decode_command(raw).operation == Transfer(RegionId(1), LogIndex(12), cut=cut)

@@ -161,7 +161,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v8.6.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v8.7.txt").read_text().splitlines()
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
@@ -252,6 +252,15 @@ def test_what_was_said_before_a_tree_could_be_without_active_active_realms() -> 
     old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
     assert old.keys() == {"AskSubtrees", "SyncBegun"}
     assert wire.decode_peer_request(old["AskSubtrees"]) in REQUESTS
+    assert wire.decode_peer_reply(old["SyncBegun"]) in REPLIES
+
+
+def test_what_was_said_before_there_were_cuts() -> None:
+    """It is understood: who asks for none gets the rows as they are, and so does who is told of none."""
+    before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8.6, 8.7))
+    old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
+    assert old.keys() == {"BeginSync", "SyncBegun"}
+    assert wire.decode_peer_request(old["BeginSync"]) in REQUESTS
     assert wire.decode_peer_reply(old["SyncBegun"]) in REPLIES
 
 

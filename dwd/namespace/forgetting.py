@@ -1,0 +1,65 @@
+"""What is remembered of active-active changes goes, where a whole sync puts other rows in the place of theirs."""
+
+from collections.abc import Set as AbstractSet
+
+from msgspec.structs import replace
+
+from dwd.model.ids import InodeNumber
+from dwd.model.region import RealmId, RegionId, Seen
+from dwd.namespace import files, keys, merge_rows, merging, realms, region_rows, taking_over
+from dwd.namespace.commands import FileData, StoreData
+from dwd.namespace.merge_rows import ChangeRecord
+from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
+from dwd.namespace.state import State
+
+
+def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
+    """All rows are as another region had them: what we remember is in them, and what others did up to what it had.
+
+    So ends a copy without a cut (cuts.py), where one of the two is older: it is right if nobody wrote meanwhile.
+    """
+    for key, raw in list(state.store.range(*keys.table(b"L"))):
+        merging.forget(state, key, merge_rows.CHANGE.decode(raw))
+    homes = {one.home for one in region_rows.realms(state).values()}
+    had = taking_over.seen(state)
+    for region, index in its:
+        if region in {origin, state.volume.region, *merging.copied_from(state)}:
+            continue
+        if region in homes and index > dict(had).get(region, 0):
+            taking_over.tear(state, region, had)  # what it did at home meanwhile was not in these rows
+        known = region_rows.find_region(state, region)
+        if known is not None:
+            region_rows.put_region(state, replace(known, changed=state.index, applied=index))
+
+
+def forget_strays(state: State) -> None:
+    """What was merged in a realm that turned out to have one home is not taken back: that home's rows are to come."""
+    strayed = {one.id for one in region_rows.realms(state).values() if one.stray is not None}
+    strayed -= {one.id for one in region_rows.realms(state).values() if one.merges and one.root}
+    if strayed and all_apply_as(state, WITH_MIXTURES):
+        forget_realms(state, strayed)
+
+
+def forget_realms(state: State, numbers: AbstractSet[RealmId]) -> None:
+    """The changes in these; of a write to other active-active realms as well, its part in these."""
+    for key, raw in list(state.store.range(*keys.table(b"L"))):
+        record = merge_rows.CHANGE.decode(raw)
+        inodes = (state.find_inode(merge_rows.directory_of(state, one)) for one in realms.touched(record.operation))
+        found = {inode.number: inode.realm for inode in inodes if inode is not None}
+        theirs = {number for number, realm in found.items() if realm in numbers}
+        if theirs and not any(merging.merges(state, realm) for realm in set(found.values()) - numbers):
+            merging.forget(state, key, record)
+        elif theirs and isinstance(record.operation, StoreData):
+            _forget_files(state, key, record, record.operation, theirs)
+
+
+def _forget_files(state: State, key: bytes, record: ChangeRecord, op: StoreData, numbers: set[InodeNumber]) -> None:
+    """Remember a write as if these of its files had had a home."""
+    its = {k: old for k, old in record.before if k[:1] in b"IE" and keys.number_of(k) in numbers}
+    edit = files.ExtentEdit(state)
+    for extent in merge_rows.held(replace(record, before=tuple(its.items()), source=None)):
+        edit.release(extent)
+    edit.finish()
+    rest = replace(op, files=tuple(FileData(f.number) if f.number in numbers else f for f in op.files))
+    before = tuple(row for row in record.before if row[0] not in its)
+    state.put(key, merge_rows.CHANGE.encode(replace(record, changed=state.index, operation=rest, before=before)))

@@ -1,0 +1,58 @@
+"""A store that takes changes, over one that is only read: what would be, if they were made. Pure."""
+
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import islice
+from typing import Final
+
+from dwd.namespace.store import Store
+from dwd.namespace.store_memory import MemoryStore
+
+
+class LayeredStore:
+    """Implements Store. `below` must not change meanwhile."""
+
+    def __init__(self, below: Store) -> None:
+        self._below = below
+        self._above = MemoryStore()
+        self.hidden: Final[set[bytes]] = set()  # keys that were put or deleted
+
+    def get(self, key: bytes) -> bytes | None:
+        """The value, or None."""
+        return (self._above if key in self.hidden else self._below).get(key)
+
+    def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The value of each, or None."""
+        return list(map(self.get, keys))
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Set a value."""
+        self.hidden.add(key)
+        self._above.put(key, value)
+
+    def delete(self, key: bytes) -> None:
+        """Remove a key; one that is not there is no error."""
+        self.hidden.add(key)
+        self._above.delete(key)
+
+    def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
+        """Rows with start <= key < end in key order, at most `limit` of them (0: all)."""
+        return islice(self._walk(start, end), limit or None)
+
+    def _walk(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """One of each key: it may be put while the walk is open."""
+        showing = (row for row in self._below.range(start, end) if row[0] not in self.hidden)
+        last = None
+        for row in merge(showing, self._above.range(start, end)):
+            if row[0] != last:
+                last = row[0]
+                yield row
+
+    def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
+        """The row with the greatest key in [start, end), or None."""
+        ours = self._above.last(start, end)
+        start = start if ours is None else ours[0]
+        row = self._below.last(start, end)
+        while row is not None and row[0] in self.hidden:
+            row = self._below.last(start, row[0])
+        return row or ours

@@ -1,0 +1,170 @@
+"""A region copies active-active realms while all others write, and comes to the same as they do (ADR 36).
+
+DWFS_HISTORIES says how many are drawn, from DWFS_FIRST_SEED on; with `-s` the tests count the copies.
+"""
+
+import os
+import random
+from collections import Counter
+from collections.abc import Callable
+from itertools import permutations
+from typing import Final
+
+import pytest
+from msgspec.structs import replace
+
+from dwd.model.checks import InvariantViolated
+from dwd.model.region import RealmMode, RegionId, RegionStanding
+from dwd.namespace import cuts, merge_rows, merging, outbox, realms, region_rows, taking_over
+from dwd.namespace.commands import FileData, Replicate, StoreData
+from dwd.namespace.region_commands import Acked, Confirm, Cut, PutRealm, SettleChanges
+from dwd.namespace.state import State
+from tests.unit.namespace.merging_histories import TOKEN, Choose, History, entries_of
+from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, make, quieten, sites
+
+_HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "25"))
+_FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
+_STEPS: Final = 120
+_FOUND_WITHIN: Final = 1000
+_ROUNDS_MAX: Final = 12
+_WHOLE: Final = 1 << 30
+
+
+class _Copying(History):
+    """Outboxes drop what all have. A fourth region joins, of which each hears at its own time; others copy anew."""
+
+    def __init__(self, choose: Choose, counts: Counter[str], homes: int) -> None:
+        """`homes`: 0: the root is active-active; else so many directories in it are, each at home in another region."""
+        super().__init__(choose)
+        self.counts = counts
+        if homes:
+            self._share(homes)
+
+    def _share(self, homes: int) -> None:
+        self.sites = first, *_ = sites(3, tuple(one.skew for one in self.sites), RealmMode.HOME)
+        for home in self.sites[:homes]:
+            folder, number = make(first, b"%d" % home.number, self.now, DIRECTORY), realms.next_realm(first.state)
+            first.do(PutRealm(number, folder, first.number, 1, RealmMode.ACTIVE_ACTIVE), self.now)
+            quieten(self.sites, self.now)
+            if home is not first:
+                realm = realms.shown(region_rows.realms(home.state)[number])
+                home.do(replace(realm, home=home.number, epoch=2), self.now)
+        quieten(self.sites, self.now)
+
+    def step(self) -> None:
+        """Mostly somebody writes, or hears."""
+        self.now += self.choose(3) * (1 if self.choose(4) else 10_000_000_000)
+        at, kind = self.choose(len(self.sites)), self.choose(40)
+        site, other = self.sites[at], self.sites[at - 1 - self.choose(len(self.sites) - 1)]
+        if kind < 11:
+            self._write(site)
+        elif kind < 35:
+            self._hear(site, other, (_WHOLE, self.choose(12))[self.choose(2)])
+        elif kind < 37:
+            site.do(SettleChanges(), self.now)
+            site.housekeep(self.now, has_room=True)
+        elif len(self.sites) == 3:
+            self._join()
+        elif kind == 39 and not any(merging.copied_from(one.state) for one in self.sites):
+            taking_over.copy_all(site.state, other.number)
+
+    def _write(self, site: Site) -> None:
+        """What is read-only is not looked at: it may be a mixture."""
+        if merging.copied_from(site.state) or site.is_torn(self.sites[0]):
+            return
+        files = sorted({one for _, _, one, _ in entries_of(site) if site.state.inode(one).is_regular})
+        if len(files) < 2 or self.choose(6):
+            self.act(site)
+            return
+        both = {files[self.choose(len(files))] for _ in range(2)}
+        written = (FileData(one, (), ((TOKEN, b"%04x" % (len(self.log) * 4 + at)),)) for at, one in enumerate(both))
+        self.act(site, StoreData(None, tuple(written)))
+
+    def _join(self) -> None:
+        first = self.sites[0]
+        new = Site(4, 4, realms=tuple(map(realms.shown, region_rows.realms(first.state).values())))
+        first.do(first.about(new.number, RegionStanding.ACTIVE), self.now)
+        new.group = first.group
+        first.group[new.number] = new
+        self.sites.append(new)
+
+    def _hear(self, site: Site, other: Site, steps: int) -> None:
+        """As daemons do."""
+        for one, unknown in permutations((site, other)):
+            if region_rows.find_region(one.state, unknown.number) is None:
+                one.do(one.about(unknown.number, RegionStanding.ACTIVE), self.now)
+        if site.is_torn(other) or not outbox.reaches_back(other.state, site.cursor(other)):
+            self._sync(site, other, steps)
+        elif not site.fetch(other, self.now, 1 + min(steps, 999)) and outbox.last(other.state) <= site.cursor(other):
+            foremost = max(one.acked for one in region_rows.regions(other.state))
+            site.do(Replicate(other.number, site.cursor(other), (), foremost), self.now)
+        if not site.is_torn(other):
+            other.do(Acked(site.number, site.cursor(other)), self.now)
+        if merging.owes_word(site.state):
+            site.do(Confirm(), self.now)
+
+    def _sync(self, site: Site, other: Site, steps: int) -> None:
+        was_copied = other.number in merging.copied_from(site.state)
+        drive(site, other, self.now, None, steps)
+        if was_copied and other.number not in merging.copied_from(site.state):
+            self.counts.update({"copies": 1, "without some changes": bool(other.kept())})
+
+    def finish(self) -> None:
+        """Nothing is stuck, and everybody may write again."""
+        for _ in range(_ROUNDS_MAX):
+            self.now += 10_000_000_000
+            for site, other in permutations(self.sites, 2):
+                self._hear(site, other, _WHOLE)
+        assert not any(site.is_torn(other) for site, other in permutations(self.sites, 2)), "a sync does not end"
+        assert not any(realms.pledged_to(site.state) for site in self.sites)
+        for site in self.sites:
+            site.do(Confirm(), self.now)  # a cut may have had its last word
+        super().finish()
+
+    def _conflicts(self, site: Site) -> object:
+        """Of all that is there: a region that joins is told nothing of what was gone by then."""
+        return [merge_rows.contest(site.state, number) for _, _, number, _ in entries_of(site)]
+
+
+def _histories(homes: int, seeds: range) -> Counter[str]:
+    counts = Counter[str]()
+    for seed in seeds:
+        try:
+            history = _Copying(random.Random(seed).randrange, counts, homes)
+            for _ in range(_STEPS):
+                history.step()
+            history.finish()
+        except Exception as error:
+            error.add_note(f"seed {seed}")
+            raise
+    return counts
+
+
+@pytest.mark.parametrize("homes", range(4))
+def test_all_come_to_the_same(homes: int) -> None:
+    """With nothing lost, and nothing remembered for ever."""
+    counts = _histories(homes, range(_FIRST, _FIRST + _HISTORIES))
+    print(dict(counts))  # noqa: T201 - for who runs the long form
+    assert counts["without some changes"] > _HISTORIES // 4
+
+
+def _as_it_is(state: State, _: RegionId) -> tuple[State, Cut]:
+    return state, Cut(state.volume.clock, state.volume.changed, ())
+
+
+@pytest.mark.parametrize(
+    ("where", "name", "bug"),
+    [
+        (cuts, "cut", _as_it_is),  # rows with all that the home has
+        (cuts, "_conflicts", lambda _: ()),  # a cut between two that conflict
+        (cuts, "to_ask", lambda *_: ()),  # somebody drops what the new region lacks
+        (cuts, "is_enough", lambda _, first: first.cut.unsettled is not None),  # what we had does not come again
+        (realms, "pledged_to", lambda _: []),  # a change is made that has seen less than was said
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_bugs_are_found(monkeypatch: pytest.MonkeyPatch, where: object, name: str, bug: Callable[..., object]) -> None:
+    """Each of these, put in by hand, breaks one of the first histories."""
+    monkeypatch.setattr(where, name, bug)
+    with pytest.raises((AssertionError, InvariantViolated)):
+        _histories(0, range(_FOUND_WITHIN))
