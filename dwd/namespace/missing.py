@@ -65,6 +65,12 @@ def _is_a_moment(state: State, realm: RealmRecord) -> bool:
     return realm.stray is None and not region_rows.is_copied(state, realm)
 
 
+def is_awaited(state: State, number: InodeNumber) -> bool:
+    """Whether a whole sync may be about to bring what is missing of a file (announcing.py): that is no harm yet."""
+    realm = realm_of(state, number)
+    return realm is not None and not realm.merges and region_rows.is_copied(state, realm)
+
+
 def is_being_copied(state: State, inode: Inode) -> bool:
     """Whether a whole sync may have brought the size of a file, and not all its bytes: then a gap is no hole."""
     realm = region_rows.realms(state).get(inode.realm) if state.volume.region else None

@@ -45,12 +45,17 @@ def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:
     return {inode.number for inode in found if inode and _is_stray(inode, realm) and not inode.is_directory}
 
 
+def has_any(state: State, home: RegionId) -> bool:
+    """Whether we may have something of a region's realms that it has not."""
+    return any(one.home == home and one.stray is not None for one in region_rows.realms(state).values())
+
+
 def overlaid(state: State, home: RegionId, data: StoreData) -> set[InodeNumber]:
     """Files in which this step of a whole sync lays missing bytes over some of ours, which may be the only ones.
 
     A new home may have had a write without its bytes. Any of its realms counts: it may have set the file apart since.
     """
-    if not any(one.home == home and one.stray is not None for one in region_rows.realms(state).values()):
+    if not has_any(state, home):
         return set()
     return {
         file.number

@@ -23,6 +23,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import RealmId, RegionId
 from dwd.namespace import keys, merging, records, region_rows
+from dwd.namespace.announcing import Announcement, announcements
 from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
@@ -262,14 +263,19 @@ class _CatchUp:
         found = ((number, self._state.find_inode(number)) for number in portion.present if number not in came)
         return tuple(number for number, inode in found if inode is None or inode.links == 0)
 
-    def _take(self, files: Sequence[FileCopy]) -> Generator[Step, Answer, None]:
-        state = self._state
-        rows = tuple(self._at_first(copy.inode) for copy in files if not copy.begin)
+    def _announce(self, some: Announcement) -> Generator[Step, Answer, None]:
+        state, files = self._state, some.copies
+        rows = tuple(map(self._at_first, some.rows))
         xattrs = tuple(change for copy in files if not copy.begin for change in _xattrs(state, copy))
         holes = tuple(hole for copy in files if state.find_inode(copy.inode.number) for hole in _holes(copy))
         contests = tuple(copy.contest for copy in files if copy.contest is not None)
         if rows or holes:
-            yield Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
+            step = Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
+            yield replace(step, data=some.data)
+
+    def _take(self, files: Sequence[FileCopy]) -> Generator[Step, Answer, None]:
+        for some in announcements(self._state, self._region, files, self._doubts.content):
+            yield from self._announce(some)
         groups = _grouped(piece for copy in files for piece in _pieces(copy))
         doubted = min((copy.inode.number for copy in files if copy.inode.number in self._doubts.content), default=None)
         for pieces, following in pairwise(chain(groups, [()])):

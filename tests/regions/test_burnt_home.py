@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable
+from typing import Final
 
 import pytest
 
@@ -10,10 +11,14 @@ from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
+_MISSING: Final = "DWFS_BYTES_MISSING"
 
 
 def test_a_mixture_is_taken_over_by_force(sites: Callable[[str], Site]) -> None:
-    """It is a sound tree then; the old home comes back after all, keeps what it had, and is alike."""
+    """It is a sound tree then, in which what had not come is missing until it is written.
+
+    The old home comes back after all, keeps what it had, and is alike.
+    """
     home, away = sites("home"), sites("away")
     here, content = home.mount(), os.urandom(3 * SEGMENT_BYTES_MAX)
     (here / "folder").mkdir()
@@ -22,12 +27,19 @@ def test_a_mixture_is_taken_over_by_force(sites: Callable[[str], Site]) -> None:
     home.wire.rate = SEGMENT_BYTES_MAX // 4
     away.enter(home)
     wait_until(lambda: home.wire.bytes > SEGMENT_BYTES_MAX // 8, "bytes are on their way")
+    assert _MISSING not in away.health_codes()
     home.stop()
     assert "--force" in away.ask("region promote", check=False)["error"]["message"]
     assert "a mixture of two moments" in away.ask("region promote", "--force")["warning"]
-    away.ask("fsck")
+    errors = [row for row in away.ask("fsck", check=False)["findings"] if row["severity"] != "info"]
+    assert [(row["code"], row["subject"]) for row in errors] == [("missing-bytes", "/lost+found-3")]
+    wait_until(lambda: _MISSING in away.health_codes(), "health tells of it")
     there = away.mount()
-    assert [name.startswith("lost+found-") for name in sorted(os.listdir(there))] == [True, True]
+    assert sorted(os.listdir(there)) == ["lost+found-2", "lost+found-3"]
+    with pytest.raises(OSError, match="Input/output error"):
+        (there / "lost+found-3").read_bytes()
+    with (there / "lost+found-3").open("r+b") as file:
+        file.write(bytes(reversed(content)))
     (there / "afterwards").write_bytes(b"written at the new home")
     home.wire.rate = 0
     home.serve()

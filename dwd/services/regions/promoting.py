@@ -35,9 +35,9 @@ _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 5.0
 _COMES_S_MAX: Final = 60.0  # refuse: we are too far behind to take over without a pause that users notice
 _MIXED: Final = (
-    "the tree may be a mixture of two moments: files may be old, new, or have zeros where bytes had not come, and what "
-    f"has no name is at its top as `{mixtures.NAMELESS}N`. Every other region copies all its files of it to "
-    "`unshipped` of its data folder, and then fetches these"
+    "the tree may be a mixture of two moments: files may be old or new, bytes that had not come cannot be read, and "
+    f"what has no name is at its top as `{mixtures.NAMELESS}N`. Every other region copies all its files of it "
+    "to `unshipped` of its data folder, and then fetches these"
 )
 
 

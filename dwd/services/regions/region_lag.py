@@ -88,8 +88,9 @@ class RegionLag:
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}: {advice}")
 
     def _incomplete(self) -> Iterator[Symptom]:
-        files = missing.files_after(self.regions.metadata.state, InodeNumber(0), _INCOMPLETE_MAX)
-        if files:
+        state = self.regions.metadata.state
+        found = missing.files_after(state, InodeNumber(0), _INCOMPLETE_MAX)
+        if files := [one for one in found if not missing.is_awaited(state, one[0])]:
             count = f"{len(files)} files{' or more' if len(files) == _INCOMPLETE_MAX else ''}"
             text = f"{sum(size for _, size in files)} bytes of {count} have not come from another region: `dwd fsck`"
             yield Symptom(health.BYTES_MISSING, "files", text, len(files))

@@ -278,7 +278,7 @@ def test_a_sync_keeps_the_files_that_it_has_whole(pair: tuple[Site, Site], monke
         one.write(number, 0, b"in parts")
     one.do(Acked(two.region, one.state.volume.changed))
     assert not sync(one, two, 3 + 2 * 5)
-    assert two.read(files[2]) == b"in p\0\0\0\0"
+    assert two.read(files[2]) == b"in p????"
     then: list[object] = []
     assert sync(one, two, told=then)
     assert {step.pieces[0][0] for step in then if isinstance(step, Fetch)} == set(files[2:])
