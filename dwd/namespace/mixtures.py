@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal, RegionRefused
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.model.region import ROOT_REALM, RealmId, RegionStanding
+from dwd.model.region import ROOT_REALM, RealmId, RegionId, RegionStanding
 from dwd.namespace import keys, outbox, records, region_rows, transferring
 from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import is_mixture, recorded, shown
@@ -46,7 +46,7 @@ def take(state: State, op: TakeMixture) -> Done:
     transferring.check_rows(state, op)
     void = _void(state, taken)
     for realm in taken.values():
-        tear(state, realm.home, ())  # if its sync goes on after all, no index says which rows are as they are there
+        _cut_off(state, realm.home)
         dissolve(state, known[realm.id], lambda one: one.id not in void)
     for row in op.inodes:
         transferring.put_inode(state, row)
@@ -55,6 +55,13 @@ def take(state: State, op: TakeMixture) -> Done:
     if op.takes:
         _become_home(state, *taken.values())
     return Done()
+
+
+def _cut_off(state: State, home: RegionId) -> None:
+    """A row of its sync may be on its way; and for the next sync no index says which are as they are there."""
+    tear(state, home, ())
+    if (record := region_rows.find_region(state, home)) is not None:
+        region_rows.put_region(state, replace(record, copied=transferring.CUT_OFF))
 
 
 def _may_be_taken(state: State, realm: RealmRecord | None, epoch: int) -> bool:

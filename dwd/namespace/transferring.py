@@ -15,6 +15,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.region import RegionStanding
 from dwd.namespace import files, keys, merge_rows, merging, policies, region_rows, taking_over
 from dwd.namespace.commands import Transfer
 from dwd.namespace.epochs import check_epoch
@@ -25,6 +26,7 @@ from dwd.namespace.state import State
 from dwd.namespace.tree import check_kind
 
 _COPIED_MAX: Final = 16  # a sync that was broken off more often begins some of it anew
+CUT_OFF: Final = ((InodeNumber(0), LogIndex(1 << 62)),)  # as `copied`: no row is put until another sync begins
 
 
 def transfer(state: State, op: Transfer) -> Done:
@@ -32,9 +34,12 @@ def transfer(state: State, op: Transfer) -> Done:
     origin = region_rows.find_region(state, op.region)
     if origin is None or not origin.is_present or op.region == state.volume.region:
         raise NamespaceRefusal(errno.ENOENT)
-    if any(moment > op.upto for _, moment in origin.copied):
-        raise NamespaceRefusal(errno.ESTALE)  # a later sync has begun
+    reopens = origin.copied == CUT_OFF and origin.standing is RegionStanding.ACTIVE and op.realms and not op.through
+    if not reopens and any(moment > op.upto for _, moment in origin.copied):
+        raise NamespaceRefusal(errno.ESTALE)  # a later sync has begun, or this one was cut off
     _check(state, op)
+    if reopens:
+        region_rows.put_region(state, replace(origin, changed=state.index, copied=()))
     if not origin.torn:
         taking_over.tear(state, op.region, taking_over.seen(state))
     taking_over.hear_at_last(state, op.region, op.upto, op.realms)

@@ -1,5 +1,6 @@
 """What `dwd region promote` refuses, what its dry run foresees, and what --force makes of a mixture."""
 
+import errno
 import random
 from itertools import count, permutations
 from unittest.mock import patch
@@ -8,13 +9,16 @@ import pytest
 from msgspec.structs import replace
 
 from dwd.model.errors import RegionRefused
-from dwd.model.ids import ROOT
+from dwd.model.ids import EVERY_INODE, ROOT
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionStanding
-from dwd.namespace import mixtures, region_rows, strays
-from dwd.namespace.commands import Link, Rename, Unlink
+from dwd.namespace import mixtures, region_rows, strays, sync_sending
+from dwd.namespace.commands import Link, Rename, Transfer, Unlink
+from dwd.namespace.outcomes import Refused
 from dwd.namespace.queries import list_directory
 from dwd.namespace.realms import shown
-from tests.unit.namespace.sites import Site, listing_sync, ship, sync
+from dwd.namespace.sync_receiving import opening
+from dwd.services.regions.regions import standing_so
+from tests.unit.namespace.sites import Site, listing_sync, ship, sync, take_mixtures
 from tests.unit.namespace.volume import DIRECTORY
 from tests.unit.services.regions.groups import settings_of
 from tests.unit.services.regions.region_world import Region, World, three_sites
@@ -165,3 +169,23 @@ async def test_what_has_no_name_is_its_owners_alone() -> None:
     entry = heir.site.state.find_entry(ROOT, b"lost+found-%d" % secret)
     assert entry is not None
     assert heir.site.inode(entry.number).mode == home.site.inode(secret).mode & ~0o077 != home.site.inode(secret).mode
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_a_row_that_was_on_its_way(*, is_taken: bool) -> None:
+    """It lands neither between the commands of a forced promotion nor behind them; a new sync goes through."""
+    home, heir, _ = (one.site for one in _three())
+    row = home.make(b"late")
+    listing_sync(home, heir, 1)
+    assert take_mixtures(heir, [region_rows.realms(heir.state)[ROOT_REALM]], 99 if is_taken else 0)
+    record, upto = region_rows.find_region(heir.state, home.region), home.state.volume.changed
+    assert record is not None
+    begin, late = opening(heir.state, home.region, sync_sending.begin(home.state)), Transfer(home.region, upto)
+    heir.do(replace(standing_so(record, RegionStanding.PAUSED), seen=None))
+    assert heir.outcome(begin) == Refused(errno.ESTALE)
+    heir.do(replace(standing_so(record, RegionStanding.ACTIVE), seen=None))
+    for step in (replace(late, inodes=(row,)), replace(begin, through=EVERY_INODE)):
+        assert heir.outcome(step) == Refused(errno.ESTALE)
+    assert sync(home, heir)
+    assert (row.number in heir.view()) != is_taken
+    heir.check()
