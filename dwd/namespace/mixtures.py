@@ -246,8 +246,11 @@ class _Tree:
         self.names.append((directory, free, number))
         self._count(directory, number)
 
-    def _adopt(self, inode: Inode, realm: RealmRecord) -> None:
+    def _guard(self, inode: Inode) -> None:
         self._inodes[inode.number] = inode if inode.is_symlink else replace(inode, mode=inode.mode & ~_OF_OTHERS)
+
+    def _adopt(self, inode: Inode, realm: RealmRecord) -> None:
+        self._guard(inode)
         self._name(realm.root, inode.number)
         self._walk(inode.number, realm.id)
 
@@ -257,8 +260,13 @@ class _Tree:
         known = self._state.find_inode(parent)
         if parent not in self._realms and (parent in self._inodes or known is None or not known.links):
             self._adopt(self._inodes.get(parent) or self._directory(parent), above)
-        if realm.root not in self._parents:
-            self._name(parent if self._realms.get(parent) == above.id else above.root, realm.root)
+        if realm.root in self._parents:
+            return
+        is_ours = realm.root in self._inodes
+        stays = parent in self._realms and (self._realms[parent] == above.id or not is_ours)
+        if is_ours and not stays:
+            self._guard(self._inodes[realm.root])
+        self._name(parent if stays else above.root, realm.root)
 
     def rows(self) -> Iterator[Inode]:
         """Those that are not as they have to be."""
