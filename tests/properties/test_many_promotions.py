@@ -65,7 +65,10 @@ _PROMOTIONS: Final = {
 
 
 def _played(history: str) -> Regions:
-    regions = Regions()
+    return _go_on(Regions(), history)
+
+
+def _go_on(regions: Regions, history: str) -> Regions:
     verbs: dict[str, Callable[[int, int], None]] = {
         "realm": partial(regions.realm, closed=False),
         "ship": partial(regions.ship, rows=5, again=False),
@@ -101,3 +104,16 @@ def test_beside_an_older_node_nothing_is_noted(is_old: bool) -> None:
     with patch.object(taking_over, "all_apply_as", lambda _, labels: not is_old or labels != WITH_MIXTURES):
         regions = _played("realm 0 1, promote 1 0, ship 0 1")
     assert any(one.passed for one in region_rows.regions(regions.sites[1].state)) != is_old
+
+
+def test_a_directory_that_two_winners_have_in_their_realms() -> None:
+    """Not mended (docs/TESTING.md): each has put it in the realm that it wins. All are alike, and a survey finds it."""
+    regions = _played("mkdir 0 1")
+    regions.sync(0, 1, 5, descends=False)
+    _go_on(regions, "realm 0 1, sync 0 2, sync 2 1, force 1 1, sync 1 2, promote 2 0")
+    regions.sync(1, 0, 3, descends=True)
+    regions.force(0, 7, 99)
+    regions.settle()
+    for site in regions.sites:
+        assert site.view() == regions.sites[0].view()
+        assert [defect.code for defect in site.survey().defects] == ["wrong-parent"]
