@@ -34,12 +34,7 @@ def transfer(state: State, op: Transfer) -> Done:
     origin = region_rows.find_region(state, op.region)
     if origin is None or not origin.is_present or op.region == state.volume.region:
         raise NamespaceRefusal(errno.ENOENT)
-    reopens = origin.copied == CUT_OFF and origin.standing is RegionStanding.ACTIVE and op.realms and not op.through
-    if not reopens and any(moment > op.upto for _, moment in origin.copied):
-        raise NamespaceRefusal(errno.ESTALE)  # a later sync has begun, or this one was cut off
-    _check(state, op)
-    if reopens:
-        region_rows.put_region(state, replace(origin, changed=state.index, copied=()))
+    _admit(state, origin, op)
     if not origin.torn:
         taking_over.tear(state, op.region, taking_over.seen(state))
     taking_over.hear_at_last(state, op.region, op.upto, op.realms)
@@ -59,6 +54,16 @@ def transfer(state: State, op: Transfer) -> Done:
     orphans = tuple(number for number in op.removed if _remove(state, number))
     _note(state, op)
     return Done(orphans=orphans)
+
+
+def _admit(state: State, origin: RegionRecord, op: Transfer) -> None:
+    """Raises NamespaceRefusal. Behind a sync that was cut off, only the first command of another is taken."""
+    reopens = origin.copied == CUT_OFF and origin.standing is RegionStanding.ACTIVE and op.realms and not op.through
+    if not reopens and any(moment > op.upto for _, moment in origin.copied):
+        raise NamespaceRefusal(errno.ESTALE)  # a later sync has begun, or this one was cut off
+    _check(state, op)
+    if reopens:
+        region_rows.put_region(state, replace(origin, changed=state.index, copied=()))
 
 
 def _has_of_the_removed(state: State, op: Transfer) -> bool:
