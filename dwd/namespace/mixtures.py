@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal, RegionRefused
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.model.region import ROOT_REALM, RealmId, RegionStanding
+from dwd.model.region import ROOT_REALM, RealmId, RegionId, RegionStanding
 from dwd.namespace import keys, outbox, records, region_rows, transferring
 from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import is_mixture, recorded, shown
@@ -46,7 +46,7 @@ def take(state: State, op: TakeMixture) -> Done:
     transferring.check_rows(state, op)
     void = _void(state, taken)
     for realm in taken.values():
-        tear(state, realm.home, ())  # if its sync goes on after all, no index says which rows are as they are there
+        _cut_off(state, realm.home)
         dissolve(state, known[realm.id], lambda one: one.id not in void)
     for row in op.inodes:
         transferring.put_inode(state, row)
@@ -55,6 +55,13 @@ def take(state: State, op: TakeMixture) -> Done:
     if op.takes:
         _become_home(state, *taken.values())
     return Done()
+
+
+def _cut_off(state: State, home: RegionId) -> None:
+    """A row of its sync may be on its way; and for the next sync no index says which are as they are there."""
+    tear(state, home, ())
+    if (record := region_rows.find_region(state, home)) is not None:
+        region_rows.put_region(state, replace(record, copied=transferring.CUT_OFF))
 
 
 def _may_be_taken(state: State, realm: RealmRecord | None, epoch: int) -> bool:
@@ -239,8 +246,11 @@ class _Tree:
         self.names.append((directory, free, number))
         self._count(directory, number)
 
-    def _adopt(self, inode: Inode, realm: RealmRecord) -> None:
+    def _guard(self, inode: Inode) -> None:
         self._inodes[inode.number] = inode if inode.is_symlink else replace(inode, mode=inode.mode & ~_OF_OTHERS)
+
+    def _adopt(self, inode: Inode, realm: RealmRecord) -> None:
+        self._guard(inode)
         self._name(realm.root, inode.number)
         self._walk(inode.number, realm.id)
 
@@ -250,8 +260,13 @@ class _Tree:
         known = self._state.find_inode(parent)
         if parent not in self._realms and (parent in self._inodes or known is None or not known.links):
             self._adopt(self._inodes.get(parent) or self._directory(parent), above)
-        if realm.root not in self._parents:
-            self._name(parent if self._realms.get(parent) == above.id else above.root, realm.root)
+        if realm.root in self._parents:
+            return
+        is_ours = realm.root in self._inodes
+        stays = parent in self._realms and (self._realms[parent] == above.id or not is_ours)
+        if is_ours and not stays:
+            self._guard(self._inodes[realm.root])
+        self._name(parent if stays else above.root, realm.root)
 
     def rows(self) -> Iterator[Inode]:
         """Those that are not as they have to be."""
