@@ -25,9 +25,7 @@ OWNED: Final = "owned"  # has a home, at level local, and is promoted
 SAFE: Final = "safe"  # has a home, at level quorum, and fails over by itself
 _BLOCK: Final = 1024
 _BLOCKS: Final = (1, 1, 2, 4, 16, 160)  # of a file: some go in the log, some in segments
-_PAUSE_S: Final = 0.5  # between two operations, at most
 _FOLDER_S: Final = 20  # then all go on in another, which each makes
-_CONTESTED_S: Final = 4  # for so long all want the same name
 _WRITERS_MAX: Final = 3  # of one file
 _FAILS: Final = frozenset({errno.EIO, errno.EROFS, errno.ENOENT, errno.ESTALE})  # while regions are lost or replaced
 
@@ -56,6 +54,8 @@ class Writer:
     realm: str
     number: int  # of its region, from 0
     chance: random.Random
+    pause_s: float = 0.5  # between two operations, at most
+    contested_s: float = 4  # for so long all want the same name
     written: list[Written] = attrs.field(factory=list)
     counts: Counter[str] = attrs.field(factory=Counter)
     violations: list[str] = attrs.field(factory=list)
@@ -66,7 +66,7 @@ class Writer:
         """Until it is over."""
         steps = [self._create, self._create, self._create, self._overwrite, self._rename, self._remove]
         steps += [self._contest] * (2 if self.realm == SHARED else 0)
-        while not over.wait(self.chance.uniform(0, _PAUSE_S)):
+        while not over.wait(self.chance.uniform(0, self.pause_s)):
             try:
                 self.chance.choice(steps)()
             except OSError as error:
@@ -90,7 +90,7 @@ class Writer:
         self._write(self._new_path(), 0, self.chance.choice(_BLOCKS), is_alone=True)
 
     def _contest(self) -> None:
-        path = self._in_folder(f"all-{int(time.monotonic() / _CONTESTED_S)}")
+        path = self._in_folder(f"all-{int(time.monotonic() / self.contested_s)}")
         self._places[path] += 1
         self._write(path, self._places[path] * _WRITERS_MAX + self.number, 1, is_alone=False)
 
