@@ -89,7 +89,7 @@ class Abroad:
     @property
     def at_verbs(self) -> RegionVerbs:
         """What answers the verbs about regions."""
-        return RegionVerbs(self.regions, self.lag, self.replicating, self.realms, self.conflicts)
+        return RegionVerbs(self.regions, self.lag, self.replicating, self.comparing, self.realms, self.conflicts)
 
     @property
     def services(self) -> RegionServices:

@@ -9,6 +9,7 @@ import msgspec
 from dwd.model.region import RegionStanding
 from dwd.services.regions.conflict_operations import ConflictOperations, Keep
 from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_comparing import Comparing
 from dwd.services.regions.region_lag import RegionLag
 from dwd.services.regions.regions import Regions
 from dwd.services.regions.replicating import Replicating
@@ -59,6 +60,7 @@ class RegionVerbs:
     regions: Regions
     lag: RegionLag
     replicating: Replicating
+    comparing: Comparing
     realms: RealmSettings
     conflicts: ConflictOperations
 
@@ -76,14 +78,16 @@ class RegionVerbs:
         """How far one is, or each."""
         return self.lag.report(region)
 
-    def force_sync(self, region: str) -> RegionReport:
+    async def force_sync(self, region: str) -> RegionReport:
         """Begin a whole sync."""
         found = self.regions.other(region)
         for one in (found.id, self.regions.me):
             self.regions.check_has_data(one)
+        copying = await self.comparing.copy_anew(found.id)
         self.replicating.sync(found.id)
         problem = self.replicating.progress[found.id].problem
-        warning = problem and f"it does not begin before this is over: {problem}"
+        waiting = problem and f"it does not begin before this is over: {problem}"
+        warning = "; ".join(filter(None, (copying, waiting)))
         return msgspec.structs.replace(self.regions.report(found.id), warning=warning)
 
     async def resolve_conflict(self, conflict: str, keep: Keep | None, take: str = "") -> ConflictResolveReport:
@@ -122,7 +126,7 @@ def led_regions(services: RegionVerbs) -> Iterator[Led]:
         return services.replication_status(request.region)
 
     async def sync(request: verbs_regions.RegionSyncRequest) -> RegionReport:
-        return services.force_sync(request.region)
+        return await services.force_sync(request.region)
 
     yield led(verbs_regions.REGION_ADD, add)
     yield led(verbs_regions.REGION_LS, show)

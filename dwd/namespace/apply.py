@@ -17,6 +17,7 @@ from dwd.namespace import (
     awaited_segments,
     bricks,
     commands,
+    cuts,
     epochs,
     files,
     leases,
@@ -191,6 +192,8 @@ def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901
             return outbox.acked(state, operation)
         case region_commands.AwaitSync():
             return awaited_segments.await_sync(state, operation)
+        case region_commands.CopyAnew():
+            return cuts.copy_anew(state, operation)
         case region_commands.Uncover():
             return uncovering.uncover(state, operation)
         case _:

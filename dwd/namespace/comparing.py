@@ -52,6 +52,7 @@ class Verdict:
     doubts: Doubts = attrs.field(factory=Doubts)  # what that is to ask for
     left_out: int = 0  # inodes that changed meanwhile
     at_stake: frozenset[InodeNumber] = frozenset()  # of the mendable: ours would be removed, or get other bytes
+    merged: frozenset[InodeNumber] = frozenset()  # of those that differ: only a copy of active-active realms mends them
 
 
 def moment(state: State, home: RegionId) -> Moment:
@@ -115,17 +116,26 @@ def judge(
     # But no row of a file without its bytes: its size and time are all that tells of wrong ones.
     doubts = Doubts(mendable | (replaceable - unlike), mendable & unlike, len(found) >= merkle.FOUND_MAX)
     at_stake = frozenset(one for one in mendable if one in after and (one in unlike or one not in there))
-    return Verdict(differing, mendable, doubts if mendable else Doubts(), len(found) - len(differing), at_stake)
+    merged = frozenset(one for one in differing if _is_merged(state, (after.get(one), there.get(one))))
+    return Verdict(differing, mendable, doubts if mendable else Doubts(), len(found) - len(differing), at_stake, merged)
 
 
 def _has_stayed(now: Leaf | None, digest: bytes, since: LogIndex) -> bool:
     return digest == merkle.NOTHING if now is None else now.digest == digest and now.changed <= since
 
 
-def _is_replaceable(state: State, leaves: Iterable[Leaf | None]) -> bool:
-    """Where all write, either may have what the other lacks; and no command gives an inode another kind."""
-    there = [one for one in leaves if one is not None]
-    return len({one.kind for one in there}) == 1 and not any(merging.merges(state, one.realm) for one in there)
+def _is_merged(state: State, leaves: Sequence[Leaf | None]) -> bool:
+    return _are_of_one_kind(leaves) and any(merging.merges(state, one.realm) for one in leaves if one is not None)
+
+
+def _is_replaceable(state: State, leaves: Sequence[Leaf | None]) -> bool:
+    """Where all write, either may have what the other lacks."""
+    return _are_of_one_kind(leaves) and not _is_merged(state, leaves)
+
+
+def _are_of_one_kind(leaves: Iterable[Leaf | None]) -> bool:
+    """No command gives an inode another."""
+    return len({one.kind for one in leaves if one is not None}) == 1
 
 
 def flat_digests(state: State, other: RegionId, its: Seen, beat: Beat) -> Digests:

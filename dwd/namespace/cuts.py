@@ -32,8 +32,9 @@ from dwd.namespace import (
     taking_over,
 )
 from dwd.namespace.commands import Transfer
+from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
-from dwd.namespace.region_commands import Confirm, Cut
+from dwd.namespace.region_commands import Confirm, CopyAnew, Cut
 from dwd.namespace.state import State
 from dwd.namespace.store_layered import LayeredStore
 
@@ -124,6 +125,14 @@ def _changed(state: State, rows: Iterable[bytes]) -> Iterable[LogIndex]:
 
 
 # ---- who copies ----
+
+
+def copy_anew(state: State, op: CopyAnew) -> Done:
+    """Raises NamespaceRefusal(ENOENT): that is no other region which is the home of an active-active realm."""
+    if op.region not in {one.id for one in _others(state)} or not _merging_of(state, op.region):
+        raise NamespaceRefusal(errno.ENOENT)
+    taking_over.copy_all(state, op.region)
+    return Done()
 
 
 def lacks_ours(state: State, home: RegionId) -> bool:

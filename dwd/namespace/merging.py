@@ -42,7 +42,7 @@ from dwd.namespace.merge_rows import ChangeRecord, HeardRecord, change_at
 from dwd.namespace.outcomes import Done
 from dwd.namespace.region_commands import Confirm
 from dwd.namespace.resolving import Turn
-from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
+from dwd.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.undo import Undo
 
@@ -92,7 +92,7 @@ def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
         return set()
     have = dict(taking_over.seen(state))
     lacking = {region for region, index in entry.seen if have.get(region, 0) < index}
-    if lacking and isinstance(entry.operation, Confirm) and all_apply_as(state, WITH_MIXTURES):
+    if lacking and isinstance(entry.operation, Confirm) and all_apply_as(state, WITH_CUTS):
         lacking.clear()  # it changes nothing, and may speak of what never comes (cuts.py)
     return copied_from(state) or lacking - {origin, state.volume.region}
 
@@ -305,7 +305,7 @@ def confirm(state: State, op: Confirm, pledged: Seen = ()) -> Done:
     stamp = Stamp(state.volume.clock, state.volume.region, state.index)
     state.time = stamp.time
     its = taking_over.seen(state)
-    if all_apply_as(state, WITH_MIXTURES):  # a word is not taken back
+    if all_apply_as(state, WITH_CUTS):  # a word is not taken back
         its = tuple(dict(sorted((*its, *pledged, *merge_rows.heard(state, stamp.region).seen))).items())
     merge_rows.put_heard(state, HeardRecord(state.index, stamp, its, state.index))
     outbox.append(state, op, ROOT_REALM, its, ())

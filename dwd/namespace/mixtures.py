@@ -25,6 +25,7 @@ from dwd.namespace.realms import is_mixture, recorded, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import TakeMixture
 from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
+from dwd.namespace.sessions import WITH_CUTS, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.taking_over import dissolve, outwards, tear, whole
 
@@ -60,7 +61,7 @@ def take(state: State, op: TakeMixture) -> Done:
 def _cut_off(state: State, home: RegionId) -> None:
     """A row of its sync may be on its way; and for the next sync no index says which are as they are there."""
     tear(state, home, ())
-    if (record := region_rows.find_region(state, home)) is not None:
+    if (record := region_rows.find_region(state, home)) is not None and all_apply_as(state, WITH_CUTS):
         region_rows.put_region(state, replace(record, copied=transferring.CUT_OFF))
 
 

@@ -35,7 +35,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Confirm, PutRealm, SettleConflict
-from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
+from dwd.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 
 _ACROSS = Refused(errno.EXDEV)
@@ -91,7 +91,7 @@ def pledged_to(state: State) -> list[RegionRecord]:
     """The regions of which we lack what we have said that our next active-active change has seen (cuts.py)."""
     said = dict(merge_rows.heard(state, state.volume.region).seen)
     lacking = [one for one in region_rows.regions(state) if one.has_data and one.applied < said.get(one.id, 0)]
-    return lacking if lacking and all_apply_as(state, WITH_MIXTURES) else []
+    return lacking if lacking and all_apply_as(state, WITH_CUTS) else []
 
 
 def is_read_only(state: State, inode: Inode) -> bool:
@@ -160,7 +160,8 @@ def put_realm(state: State, op: PutRealm) -> Done:
         _check_voters(op, known)
         made = with_settings(state, op, known) if op.home == known.home else _taken_over(state, op, known)
     region_rows.put_realm(state, made)
-    outbox.append(state, shown(region_rows.realms(state)[made.id]), made.id)  # only as it is kept does it say `merges`
+    kept = region_rows.realms(state)[made.id] if all_apply_as(state, WITH_CUTS) else made  # only that says `merges`
+    outbox.append(state, shown(kept), made.id)
     return Done(value=made.epoch)
 
 

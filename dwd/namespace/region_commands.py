@@ -130,6 +130,12 @@ class AwaitSync(msgspec.Struct, frozen=True, array_like=True, tag=52):
     region: RegionId
 
 
+class CopyAnew(msgspec.Struct, frozen=True, array_like=True, tag=54):
+    """The rows of a region's active-active realms are to take the place of ours: no change makes them alike."""
+
+    region: RegionId
+
+
 class TakeMixture(msgspec.Struct, frozen=True, array_like=True, tag=53):
     """Rows that make a tree of what a whole sync has left of some realms; or this region becomes the home of one."""
 
@@ -212,6 +218,7 @@ AboutRegions: TypeAlias = (
     | TakeMixture
     | Acked
     | AwaitSync
+    | CopyAnew
     | SpendToken
     | Uncover
     | OfAgreement

@@ -22,7 +22,7 @@ from dwd.namespace.epochs import check_epoch
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import TakeMixture
-from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
+from dwd.namespace.sessions import WITH_CUTS, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.tree import check_kind
 
@@ -127,7 +127,7 @@ def _put_contests(state: State, op: Transfer) -> None:
     """In the place of what conflicts had left of these inodes here."""
     merged = (row.number for row in op.inodes if merging.merges(state, row.realm))
     ours = [one for number in merged if (one := merge_rows.contest(state, number)) is not None]
-    for contest in ours if ours and all_apply_as(state, WITH_MIXTURES) else ():
+    for contest in ours if ours and all_apply_as(state, WITH_CUTS) else ():
         merge_rows.end_contest(state, contest)
     for contest in op.contests:
         merge_rows.put_contest(state, contest)

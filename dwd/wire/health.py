@@ -92,7 +92,7 @@ REGION_LAGS: Final = _code(
 )  # fmt: skip
 REGION_DIFFERS: Final = _code(
     "REGION_DIFFERS", Severity.WARNING, "this region differs from a home, though both have the same changes",
-    "`dwd region status` names the paths. What has one home is sent again; else write the right version anew.",
+    "`dwd region status` names the paths. What has one home is sent again; the rest by `dwd region sync`.",
 )  # fmt: skip
 REGION_UNSHIPPED: Final = _code(
     "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files that a new home never had, or that differed",

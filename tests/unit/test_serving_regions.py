@@ -13,6 +13,7 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.conflict_operations import ConflictOperations, Keep
 from dwd.services.regions.geo_replication import GeoReplication
 from dwd.services.regions.realm_settings import RealmSettings
+from dwd.services.regions.region_comparing import Comparing
 from dwd.services.regions.region_lag import RegionLag
 from dwd.services.regions.regions import Regions
 from dwd.services.regions.replicating import Replicating
@@ -60,6 +61,7 @@ def verbs(site: Site) -> RegionVerbs:
         cast("Regions", None),
         cast("RegionLag", None),
         cast("Replicating", None),
+        cast("Comparing", None),
         cast("RealmSettings", None),
     )
     return RegionVerbs(*others, ConflictOperations(cast("Metadata", SiteMetadata(site)), cast("FileReader", None)))

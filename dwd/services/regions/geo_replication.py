@@ -28,7 +28,7 @@ class GeoReplication(Protocol):
     def replication_status(self, region: str = "") -> RegionListReport:
         """How far one region, or each, is: in seconds, bytes and commands (`dwd region ls`, `status`)."""
 
-    def force_sync(self, region: str) -> RegionReport:
+    async def force_sync(self, region: str) -> RegionReport:
         """Begin to compare all that a region is the home of with what is here (`dwd region sync`)."""
 
     async def resolve_conflict(self, conflict: str, keep: Keep | None, take: str = "") -> ConflictResolveReport:

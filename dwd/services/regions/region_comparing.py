@@ -2,9 +2,9 @@
 
 Rules: nothing stands still for it. What differs is a finding, with paths. Of a realm that has one home a whole sync
 then brings those inodes again, once ours are copied aside; of an active-active one either side may have what the other
-lacks, so nothing is overwritten. So it is when a region takes itself for the home of other realms than we do, for good:
-a whole sync tells who is right, and what is unlike after that is a finding. A comparison changes nothing: broken off,
-it says why, and is due again.
+lacks, so nothing is overwritten until an operator asks for it. When a region takes itself for the home of other realms
+than we do, for good, a whole sync tells who is right, and what is unlike after that is a finding. A comparison changes
+nothing: broken off, it says why, and is due again.
 """
 
 import logging
@@ -22,6 +22,8 @@ from dwd.model.shown import shown_name
 from dwd.namespace import comparing, merkle, region_rows
 from dwd.namespace.comparing import Look, Moment, Verdict
 from dwd.namespace.merkle import Descent
+from dwd.namespace.region_commands import CopyAnew
+from dwd.namespace.sessions import WITH_CUTS, all_nodes_are
 from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Snapshots
@@ -82,6 +84,32 @@ class Comparing:
         return RealmDigests(
             await self.snapshots.ask(lambda state, beat: comparing.flat_digests(state, sender, its, beat))
         )
+
+    async def copy_anew(self, region: RegionId) -> str:
+        """If its active-active realms were found unlike ours: keep what differs here, and have them copied (ADR 36).
+
+        Returns what an operator is to know of that; empty: nothing of the kind was found.
+        """
+        progress = self.progress().get(region)
+        if progress is None or progress.compared is None or not (found := progress.compared.verdict.merged):
+            return ""
+        told = f"{len(found)} active-active files and directories differ"
+        try:
+            await self._copy_anew(region, progress.compared.verdict)
+        except DwError as failure:
+            return f"{told}, and stay so: {failure}"
+        return f"{told}: ours are kept in `unshipped`; all of that home are read-only here until they have come anew"
+
+    async def _copy_anew(self, region: RegionId, verdict: Verdict) -> None:
+        if not all_nodes_are(self.metadata.state, WITH_CUTS):
+            raise NothingToDo("a node of this region is too old to copy them exactly: start it with this version")
+        if len(verdict.differing) + verdict.left_out >= merkle.FOUND_MAX:
+            raise NothingToDo("more may differ than was found: save what is right here, and let this region join anew")
+        # Both refuse while they copy: two that copy from each other would wait for ever.
+        comparing.moment(self.metadata.state, region)
+        await ask(self.calls, region, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
+        await self.keep(region, verdict.merged)
+        await self.metadata.perform(CopyAnew(region))
 
     async def run(self) -> None:
         """Until this node leads no more."""

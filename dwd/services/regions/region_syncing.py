@@ -23,7 +23,7 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.namespace import cuts, merging, region_rows, strays
 from dwd.namespace.commands import FileData, StoreData, Transfer
-from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
+from dwd.namespace.sessions import WITH_CUTS, all_nodes_are
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import AS_A_COPY, Answer, Differing, Fetch, Merge, Step, catch_up, opening
 from dwd.services.regions.region_descending import ask
@@ -111,7 +111,7 @@ class RegionSyncer:
     async def _sync(self) -> None:
         await self._until_unhindered()
         copied = merging.copied_from(self._metadata.state)
-        wants_cut = self._way.region in copied and all_nodes_are(self._metadata.state, WITH_MIXTURES)
+        wants_cut = self._way.region in copied and all_nodes_are(self._metadata.state, WITH_CUTS)
         begun = await self._ask(BeginSync(wants_cut), SyncBegun)
         first = opening(self._metadata.state, self._way.region, begun.begun)  # a refusal costs no descent
         if first.cut is not None:

@@ -89,6 +89,7 @@ from dwd.namespace.region_commands import (
     Ballot,
     CastVote,
     Confirm,
+    CopyAnew,
     EndVoting,
     EnterRegions,
     FoundRegions,
@@ -218,6 +219,7 @@ OPERATIONS: list[Operation] = [
         ((PARENT, b"a", FILE),),
         takes=True,
     ),
+    CopyAnew(RegionId(2)),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}

@@ -64,7 +64,7 @@ def test_what_differs_from_before() -> None:
     assert differing("records_v1.11.txt", "records_v1.12.txt") == {"R", "R-limited", "R-passed"}
     assert differing("commands_v1.17.txt", "commands_v1.18.txt") == {"TakeMixture"}
     assert differing("commands_v1.18.txt", "commands_v1.19.txt") == WITH_REALMS
-    assert differing("commands_v1.19.txt", "commands_v1.20.txt") == {"Transfer"}
+    assert differing("commands_v1.19.txt", "commands_v1.20.txt") == {"Transfer", "CopyAnew"}
     assert differing("records_v1.12.txt", "records_v1.13.txt") == {"R", "R-limited", "R-passed"}
 
 
