@@ -14,9 +14,11 @@ from msgspec.structs import replace
 
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.inode import Inode
 from dwd.model.region import RealmMode
 from dwd.namespace import keys, merkle, records, region_rows
 from dwd.namespace.commands import FileData, MakeNode, Reap, StoreData, Unlink
+from dwd.namespace.missing import has_missing
 from dwd.namespace.realms import next_realm, shown
 from dwd.namespace.region_commands import PutRealm
 from dwd.namespace.sync_messages import Wanted
@@ -150,13 +152,14 @@ class _Mixed(History):
         return []
 
 
-def _named(site: Site) -> dict[InodeNumber, tuple[bytes, bytes]]:
-    """Leaves and bytes of all inodes that claim to have a name."""
+def _named(site: Site) -> dict[InodeNumber, tuple[bytes, bytes | None]]:
+    """Leaves and bytes of all inodes that claim to have a name; a sync that was broken off leaves bytes missing."""
     inodes = merkle.named(site.state, region_rows.realms(site.state), keys.table(b"I"), lambda _: None)
-    return {
-        one.number: (merkle.leaf(site.state, one).digest, site.read(one.number) if one.is_regular else b"")
-        for one in inodes
-    }
+    return {one.number: (merkle.leaf(site.state, one).digest, _bytes(site, one)) for one in inodes}
+
+
+def _bytes(site: Site, inode: Inode) -> bytes | None:
+    return site.read(inode.number) if inode.is_regular and not has_missing(site.state, inode.number) else None
 
 
 def test_a_descent_does_what_a_list_does() -> None:
