@@ -8,6 +8,8 @@ from typing import Final
 from dwd.namespace.store import Store
 from dwd.namespace.store_memory import MemoryStore
 
+_PAGE_ROWS_MAX: Final = 512
+
 
 class LayeredStore:
     """Implements Store. `below` must not change meanwhile."""
@@ -16,6 +18,7 @@ class LayeredStore:
         self._below = below
         self._above = MemoryStore()
         self.hidden: Final[set[bytes]] = set()  # keys that were put or deleted
+        self._hidden_upto: dict[bytes, bytes] = {}  # all rows below are, from the one key to the other
 
     def get(self, key: bytes) -> bytes | None:
         """The value, or None."""
@@ -41,12 +44,28 @@ class LayeredStore:
 
     def _walk(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """One of each key: it may be put while the walk is open."""
-        showing = (row for row in self._below.range(start, end) if row[0] not in self.hidden)
         last = None
-        for row in merge(showing, self._above.range(start, end)):
+        for row in merge(self._showing(start, end), self._above.range(start, end)):
             if row[0] != last:
                 last = row[0]
                 yield row
+
+    def _showing(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Of those below. Mostly one is wanted, and thousands may be hidden in front of it: they are passed once."""
+        page, first = 1, None
+        while rows := list(self._below.range(start, end, page)):
+            page = min(2 * page, _PAGE_ROWS_MAX)
+            for key, value in rows:
+                start = key + b"\0"
+                if key not in self.hidden:
+                    first = None
+                    yield key, value
+                    continue
+                first = key if first is None else first
+                upto = self._hidden_upto[first] = self._hidden_upto.get(key, key)
+                if upto != key:
+                    start = upto + b"\0"
+                    break
 
     def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
         """The row with the greatest key in [start, end), or None."""
