@@ -169,9 +169,29 @@ def _settled(op: Transfer) -> Seen:
 
 
 def check(state: State, op: Transfer) -> None:
-    """Raises NamespaceRefusal(ETIME): our next change would have to be stamped far ahead of our clock."""
-    if op.cut is not None and op.cut.clock > state.time + merging.AHEAD_NS_MAX:
+    """Raises NamespaceRefusal: the cut cannot be so, or is not (any more) of the realms that are to be copied.
+
+    ETIME: our next change would have to be stamped far ahead of our clock.
+    """
+    if op.cut is None:
+        return
+    told = dict(_told(op))
+    is_within = all(0 < first <= told.get(region, 0) for region, first in op.cut.unsettled or ())
+    if not (is_within and 0 <= op.cut.steady <= op.upto):
+        raise NamespaceRefusal(errno.EINVAL, "its cut is not within what it has")
+    if op.cut.clock > state.time + merging.AHEAD_NS_MAX:
         raise NamespaceRefusal(errno.ETIME, f"its clock is {op.cut.clock - state.time} ns ahead")
+    if op.through:
+        ours = {realm for realm, home in to_be_copied(state) if home == op.region}
+        is_all = ours <= {one.id for one in op.realms if one.home == op.region}
+        if not (is_all and op.region in merging.copied_from(state)):
+            raise NamespaceRefusal(errno.ESTALE, "an active-active directory has come to it or left it meanwhile")
+
+
+def to_be_copied(state: State) -> set[tuple[RealmId, RegionId]]:
+    """Active-active realms whose rows are to come, each with its home."""
+    live = (one for one in region_rows.realms(state).values() if one.merges and one.root)
+    return {(one.id, one.home) for one in live if region_rows.is_copied(state, one)}
 
 
 def begin(state: State, op: Transfer, told: Cut) -> None:

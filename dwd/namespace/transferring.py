@@ -38,7 +38,7 @@ def transfer(state: State, op: Transfer) -> Done:
     _admit(state, origin, op)
     if not origin.torn:
         taking_over.tear(state, op.region, taking_over.seen(state))
-    taking_over.hear_at_last(state, op.region, op.upto, op.realms)
+    _hear_of_realms(state, op)
     if not op.through:
         _open(state, op)
     for row in op.inodes:
@@ -63,6 +63,16 @@ def _admit(state: State, origin: RegionRecord, op: Transfer) -> None:
     cuts.check(state, op)
     if reopens:
         region_rows.put_region(state, replace(origin, changed=state.index, copied=()))
+
+
+def _hear_of_realms(state: State, op: Transfer) -> None:
+    """A third region may turn out to have one more that is to be copied: a sync of it that runs has passed that by."""
+    before = cuts.to_be_copied(state)
+    taking_over.hear_at_last(state, op.region, op.upto, op.realms)
+    homes = {home for _, home in cuts.to_be_copied(state) - before} - {op.region}
+    for one in region_rows.regions(state):
+        if one.id in homes and all_apply_as(state, WITH_MIXTURES):
+            region_rows.put_region(state, replace(one, changed=state.index, copied=CUT_OFF))
 
 
 def _open(state: State, op: Transfer) -> None:
