@@ -135,6 +135,14 @@ def lacks_ours(state: State, home: RegionId) -> bool:
     return not all(map(its.isdisjoint, touched))
 
 
+def stranded_at(state: State, home: RegionRecord) -> list[RegionRecord]:
+    """Removed regions of which a home of active-active realms has more, by its last word: only a copy brings that."""
+    if home.torn or not _merging_of(state, home.id):
+        return []
+    its = dict(merge_rows.heard(state, home.id).seen)
+    return [one for one in region_rows.regions(state) if not one.is_present and its.get(one.id, 0) > one.applied]
+
+
 def is_enough(state: State, opening: Transfer) -> bool:
     """Whether a cut has every change that cannot come again: ours, those that we have had, and those of the removed."""
     if opening.cut is None or opening.cut.unsettled is None:

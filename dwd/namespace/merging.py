@@ -305,8 +305,10 @@ def confirm(state: State, op: Confirm, pledged: Seen = ()) -> Done:
     stamp = Stamp(state.volume.clock, state.volume.region, state.index)
     state.time = stamp.time
     its = taking_over.seen(state)
-    if all_apply_as(state, WITH_MIXTURES):  # a word is not taken back
-        its = tuple(dict(sorted((*its, *pledged, *merge_rows.heard(state, stamp.region).seen))).items())
+    if all_apply_as(state, WITH_MIXTURES):  # a word is not taken back, but for what a removal lets never come
+        present = {one.id for one in region_rows.regions(state) if one.is_present}
+        said = (one for one in merge_rows.heard(state, stamp.region).seen if one[0] in present)
+        its = tuple(dict(sorted((*its, *pledged, *said))).items())
     merge_rows.put_heard(state, HeardRecord(state.index, stamp, its, state.index))
     outbox.append(state, op, ROOT_REALM, its, ())
     return Done()

@@ -24,7 +24,7 @@ class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
     lag_bytes: ByteCount
     lag_commands: int
     addresses: tuple[str, ...]
-    problem: str  # why nothing comes from it; empty: it does
+    problem: str  # why nothing comes from it, or why this one takes no changes; empty: all is well
     witness: bool = False  # it votes, and has no data
     limit: ByteCount = 0  # a second, that may go to it, and come from it, now; 0: no bound
     limits: tuple[str, ...] = ()  # the same by time of day: "HH:MM MIB", from when on (UTC), and MiB a second

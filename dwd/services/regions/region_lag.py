@@ -17,7 +17,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.region import LagTarget, RegionId, RegionStanding
 from dwd.model.schedule import rate_at, shown
 from dwd.model.units import NS_PER_S
-from dwd.namespace import comparing, merging, missing, outbox, region_rows
+from dwd.namespace import comparing, cuts, merging, missing, outbox, realms, region_rows
 from dwd.namespace.records import RegionRecord
 from dwd.ports import WallClock
 from dwd.services.regions.region_feeding import lacking
@@ -144,7 +144,9 @@ class RegionLag:
             "here": True,
             "witness": region.witness,
         }
-        return RegionRow(**about, state="active", lag_seconds=0.0, lag_bytes=0, lag_commands=0, problem="")  # type: ignore[arg-type]
+        names = ", ".join(one.name for one in realms.pledged_to(self.regions.metadata.state))
+        problem = names and f"active-active directories are read-only here until changes of region {names} have come"
+        return RegionRow(**about, state="active", lag_seconds=0.0, lag_bytes=0, lag_commands=0, problem=problem)  # type: ignore[arg-type]
 
     def _other(self, region: RegionRecord) -> RegionRow:
         state = self.regions.metadata.state
@@ -153,6 +155,8 @@ class RegionLag:
         commands, size, stale_s, problem = self._lacking_here(region)
         if problem and self._has_removed_us(region.id):
             problem = f"{problem}: {_REMOVED}"
+        if not problem and (gone := ", ".join(one.name for one in cuts.stranded_at(state, region))):
+            problem = f"it has more of region {gone}, which was removed: `dwd region sync {region.name}` brings that"
         probes = self.probes.get(region.id, Probes())
         return RegionRow(
             id=region.id,

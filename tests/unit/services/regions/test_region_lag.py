@@ -10,20 +10,23 @@ from trio.testing import MockClock
 
 from dwd.geo.lagging import Staleness
 from dwd.model.errors import ShutOut, Unreachable
-from dwd.model.ids import SessionId
-from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode, RegionId
+from dwd.model.ids import LogIndex, SessionId
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode, RegionId, RegionStanding
 from dwd.model.units import NS_PER_S
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import OpenSession
 from dwd.namespace.realms import shown
+from dwd.namespace.region_commands import Confirm
 from dwd.namespace.store_memory import MemoryStore
 from dwd.ports import RegionCalls
 from dwd.services.regions.region_lag import RegionLag
 from dwd.services.regions.region_news import RegionNews
 from dwd.services.regions.region_progress import Progress
+from dwd.services.regions.regions import Regions
 from dwd.services.regions.replicating import Replicating
 from dwd.wire import health
 from dwd.wire.region_messages import KnownRegions
+from tests.unit.namespace.merging_sites import Site, copy_rows, make, sites
 from tests.unit.namespace.sites import copy_of, enter, found, ship, sync
 from tests.unit.services.regions.groups import THREE, TWO, group, nothing, regions_of
 from tests.unit.services.regions.region_world import TrioClock, World, running
@@ -166,3 +169,38 @@ async def test_a_region_that_was_put_back_from_a_copy_is_not_called_even(autojum
         (row,) = lag.report("one").regions
         assert (row.state, "older copy" in row.problem) == ("away", True)
         nursery.cancel_scope.cancel()
+
+
+def _problems(site: Site) -> dict[str, str]:
+    waiting = {one: Progress(Staleness(0.0)) for one in site.group}
+    replicating = cast("Replicating", SimpleNamespace(progress=waiting))
+    regions = cast("Regions", SimpleNamespace(me=site.number, metadata=site))
+    lag = RegionLag(regions, replicating, TrioClock(), lambda: True, tuple, {}, LagTarget())
+    return {row.name: row.problem for row in lag.rows() if row.problem}
+
+
+async def test_what_only_the_home_has_of_a_removed_region_is_told() -> None:
+    """Its Confirm waits for nothing, so without a word here the two would differ in silence while it writes nothing."""
+    eu, us, asia = sites(3)
+    make(asia, b"f", 1)
+    eu.fetch(asia, 2)
+    eu.do(Confirm(), 2)
+    us.fetch(eu, 3)
+    assert not _problems(us)
+    for site in (eu, us):
+        site.do(site.about(asia.number, RegionStanding.REMOVED), 4)
+    assert "`dwd region sync eu`" in _problems(us)["eu"]
+    copy_rows(us, eu, 5)
+    assert not _problems(us)
+
+
+async def test_who_is_read_only_by_its_word_says_for_whom_it_waits() -> None:
+    """Users only get EROFS. The word ends with the removal of that region, and is not said again."""
+    eu, us, asia = sites(3)
+    merging.confirm(eu.state, Confirm(), ((asia.number, LogIndex(99)),))
+    assert "read-only here until changes of region asia" in _problems(eu)["eu"]
+    for site in (eu, us):
+        site.do(site.about(asia.number, RegionStanding.REMOVED), 4)
+    eu.do(Confirm(), 5)
+    us.fetch(eu, 6)
+    assert _problems(eu) == _problems(us) == {}
