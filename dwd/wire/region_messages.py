@@ -383,7 +383,10 @@ def unpack_request(request: PackedRequest) -> RegionRequest:
 def pack_reply(body: bytes, payload: Buffer) -> bytes | None:
     """The body of a reply that stands for this one and its payload; None: they are to be sent as they are."""
     packed = pack(b"".join((body, payload)) if payload else body)
-    return None if packed is None else _encoder.encode(PackedReply(len(body), packed))
+    if packed is None:
+        return None
+    reply = _encoder.encode(PackedReply(len(body), packed))
+    return reply if len(reply) <= PEER_BODY_BYTES_MAX else None  # a payload may be longer than a body
 
 
 def unpack_reply(reply: PackedReply) -> tuple[bytes, bytes]:

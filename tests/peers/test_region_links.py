@@ -95,6 +95,12 @@ async def test_what_pays_is_packed_both_ways(tmp_path: Path) -> None:
             assert await send(b"x" * 40_000) < 2000
 
 
+async def test_a_segment_that_packs_to_more_than_a_body_comes(tmp_path: Path) -> None:
+    """Who asked hung up on it, and asked again, for ever."""
+    async with linked(tmp_path) as link:
+        await link.fetch(random.Random(2).randbytes(5 * MIB) + bytes(3 * MIB))
+
+
 async def test_noise_that_goes_along_waits_for_no_thread() -> None:
     """Another region's answer would overtake it meanwhile."""
     connection = region_serving.RegionServing(Mock(), Mock(), OTHER, peer_messages.PEER_PROTOCOL_MOST)
