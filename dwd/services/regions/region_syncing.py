@@ -53,7 +53,7 @@ _TRIES_MAX: Final = 300  # of bytes, while the other region cannot be reached; t
 _DESCENTS_MAX: Final = 3  # each reads all rows in both regions: a sync that is broken off more often goes on without
 _UNSETTLED: Final = (
     "its active-active directories are copied when all regions have seen what was changed there lately: that takes "
-    "seconds, unless one is away, and then until it is back or removed"
+    "seconds, unless one is away or paused (until it is back or removed), or two keep writing to one file"
 )
 _TO_COME: Final = Protection(1, 0)
 
