@@ -144,6 +144,14 @@ def lacks_ours(state: State, home: RegionId) -> bool:
     return not all(map(its.isdisjoint, touched))
 
 
+def stranded_at(state: State, home: RegionRecord) -> list[RegionRecord]:
+    """Removed regions of which a home of active-active realms has more, by its last word: only a copy brings that."""
+    if home.torn or not _merging_of(state, home.id):
+        return []
+    its = dict(merge_rows.heard(state, home.id).seen)
+    return [one for one in region_rows.regions(state) if not one.is_present and its.get(one.id, 0) > one.applied]
+
+
 def is_enough(state: State, opening: Transfer) -> bool:
     """Whether a cut has every change that cannot come again: ours, those that we have had, and those of the removed."""
     if opening.cut is None or opening.cut.unsettled is None:
@@ -178,9 +186,29 @@ def _settled(op: Transfer) -> Seen:
 
 
 def check(state: State, op: Transfer) -> None:
-    """Raises NamespaceRefusal(ETIME): our next change would have to be stamped far ahead of our clock."""
-    if op.cut is not None and op.cut.clock > state.time + merging.AHEAD_NS_MAX:
+    """Raises NamespaceRefusal: the cut cannot be so, or is not (any more) of the realms that are to be copied.
+
+    ETIME: our next change would have to be stamped far ahead of our clock.
+    """
+    if op.cut is None:
+        return
+    told = dict(_told(op))
+    is_within = all(0 < first <= told.get(region, 0) for region, first in op.cut.unsettled or ())
+    if not (is_within and 0 <= op.cut.steady <= op.upto):
+        raise NamespaceRefusal(errno.EINVAL, "its cut is not within what it has")
+    if op.cut.clock > state.time + merging.AHEAD_NS_MAX:
         raise NamespaceRefusal(errno.ETIME, f"its clock is {op.cut.clock - state.time} ns ahead")
+    if op.through:
+        ours = {realm for realm, home in to_be_copied(state) if home == op.region}
+        is_all = ours <= {one.id for one in op.realms if one.home == op.region}
+        if not (is_all and op.region in merging.copied_from(state)):
+            raise NamespaceRefusal(errno.ESTALE, "an active-active directory has come to it or left it meanwhile")
+
+
+def to_be_copied(state: State) -> set[tuple[RealmId, RegionId]]:
+    """Active-active realms whose rows are to come, each with its home."""
+    live = (one for one in region_rows.realms(state).values() if one.merges and one.root)
+    return {(one.id, one.home) for one in live if region_rows.is_copied(state, one)}
 
 
 def begin(state: State, op: Transfer, told: Cut) -> None:
