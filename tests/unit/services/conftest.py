@@ -10,6 +10,8 @@ from typing import Final
 import pytest
 import trio
 
+from dwd.adapters.brick_directory import BrickDirectory
+from dwd.codec.superblock import Superblock
 from tests.unit.services.ensemble import Ensemble
 
 _MEMORY: Final = Path("/dev/shm")
@@ -24,6 +26,22 @@ def tmp_path(tmp_path: Path) -> Iterator[Path]:
         return
     with tempfile.TemporaryDirectory(prefix="dwfs-", dir=_MEMORY, ignore_cleanup_errors=True) as folder:
         yield Path(folder)
+
+
+@pytest.fixture(autouse=True)
+def _closed_bricks(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Each keeps shards open. Left so, later tests get descriptors that are too high for select()."""
+    made: list[BrickDirectory] = []
+    begin = BrickDirectory.__init__
+
+    def noted(brick: BrickDirectory, path: Path, superblock: Superblock) -> None:
+        begin(brick, path, superblock)
+        made.append(brick)
+
+    monkeypatch.setattr(BrickDirectory, "__init__", noted)
+    yield
+    for brick in made:
+        brick.close()
 
 
 @pytest.fixture
