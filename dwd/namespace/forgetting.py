@@ -4,11 +4,12 @@ from collections.abc import Set as AbstractSet
 
 from msgspec.structs import replace
 
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import RealmId, RegionId, Seen
 from dwd.namespace import files, keys, merge_rows, merging, realms, region_rows, taking_over
 from dwd.namespace.commands import FileData, StoreData
 from dwd.namespace.merge_rows import ChangeRecord
+from dwd.namespace.records import RegionRecord
 from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 
@@ -29,7 +30,20 @@ def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
             taking_over.tear(state, region, had)  # what it did at home meanwhile was not in these rows
         known = region_rows.find_region(state, region)
         if known is not None:
-            region_rows.put_region(state, replace(known, changed=state.index, applied=index))
+            merged = _beyond(state, origin, known, index)
+            region_rows.put_region(state, replace(known, changed=state.index, applied=index, merged=merged))
+
+
+def _beyond(
+    state: State, origin: RegionId, region: RegionRecord, cursor: LogIndex
+) -> tuple[tuple[RealmId, LogIndex], ...]:
+    """The realms that were not copied from `origin`, and have more of a region than its new cursor says."""
+    if not all_apply_as(state, WITH_MIXTURES):
+        return ()
+    before = dict(region.merged)
+    others = (one.id for one in region_rows.realms(state).values() if one.merges and one.home != origin)
+    had = ((realm, max(region.applied, before.get(realm, region.applied))) for realm in sorted(others))
+    return tuple((realm, index) for realm, index in had if index > cursor)
 
 
 def forget_strays(state: State) -> None:

@@ -24,8 +24,7 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import is_mixture, recorded, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import TakeMixture
-from dwd.namespace.sessions import WITH_MIXTURES, all_nodes_are
-from dwd.namespace.sessions import WITH_CUTS, all_apply_as
+from dwd.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as, all_nodes_are
 from dwd.namespace.state import State
 from dwd.namespace.taking_over import dissolve, outwards, tear, whole
 
