@@ -132,10 +132,17 @@ def _inodes(state: State, wanted: Wanted) -> Portion:
         within = wanted.place[1] if number == wanted.place[0] else 0
         copy = _file(state, inode, within, partial(_is_new, seen, named_at))
         files.append(copy)
-        room -= _ROW_BYTES * (4 + len(copy.extents)) + sum(len(name) + len(value) for name, value in copy.xattrs)
+        room -= _weight(copy)
         if copy.end < FILE_BYTES_MAX:
             return Portion((number, copy.end), tuple(present), tuple(files))
     return Portion(_next(wanted, number, rows), tuple(present), tuple(files))
+
+
+def _weight(copy: FileCopy) -> int:
+    """About how many bytes it is in an answer."""
+    lost = () if copy.contest is None else [(name, wanted) for _, name, wanted in copy.contest.names]
+    texts = sum(len(one) + len(other) for one, other in (*copy.xattrs, *lost))
+    return _ROW_BYTES * (4 + len(copy.extents)) + len(copy.inode.target) + texts
 
 
 def _next(wanted: Wanted, number: InodeNumber, rows: int) -> Place:
