@@ -48,6 +48,7 @@ class RegionLag:
     kept: Callable[[], Sequence[str]]  # folders with what was never shipped
     probes: Mapping[RegionId, Probes]
     target: LagTarget
+    _unsynced: dict[RegionId, float] = attrs.field(factory=dict, init=False)  # since when, by trio's clock
 
     def report(self, name: str = "") -> RegionListReport:
         """All regions, or one. Raises UnknownRegion."""
@@ -134,7 +135,19 @@ class RegionLag:
         """One for each that was not removed."""
         for region in region_rows.regions(self.regions.metadata.state):
             if region.is_present:
-                yield (self._own(region) if region.id == self.regions.me else self._with_progress(self._other(region)))
+                is_here = region.id == self.regions.me
+                yield self._own(region) if is_here else self._with_progress(self._with_sync(region))
+
+    def _with_sync(self, region: RegionRecord) -> RegionRow:
+        """What a whole sync brings is in no outbox: it counts as a change, as old as we have known of it."""
+        row, now = self._other(region), trio.current_time()
+        is_behind = not outbox.reaches_back(self.regions.metadata.state, region.acked)
+        if region.witness or not (is_behind or region.torn):
+            self._unsynced.pop(region.id, None)
+            return row
+        age_s = now - self._unsynced.setdefault(region.id, now)
+        row = replace(row, lag_commands=max(1, row.lag_commands), lag_seconds=max(age_s, row.lag_seconds))
+        return replace(row, rpo_seconds=max(age_s, row.rpo_seconds)) if is_behind else row
 
     def _own(self, region: RegionRecord) -> RegionRow:
         about = {

@@ -16,7 +16,7 @@ from dwd.model.units import NS_PER_S
 from dwd.namespace import merging, region_rows
 from dwd.namespace.commands import OpenSession
 from dwd.namespace.realms import shown
-from dwd.namespace.region_commands import Confirm
+from dwd.namespace.region_commands import Acked, Confirm
 from dwd.namespace.store_memory import MemoryStore
 from dwd.ports import RegionCalls
 from dwd.services.regions.region_lag import RegionLag
@@ -27,7 +27,7 @@ from dwd.services.regions.replicating import Replicating
 from dwd.wire import health
 from dwd.wire.region_messages import KnownRegions
 from tests.unit.namespace.merging_sites import Site, copy_rows, make, sites
-from tests.unit.namespace.sites import copy_of, enter, found, ship, sync
+from tests.unit.namespace.sites import copy_of, cursor, enter, found, ship, sync
 from tests.unit.services.regions.groups import THREE, TWO, group, nothing, regions_of
 from tests.unit.services.regions.region_world import TrioClock, World, running
 
@@ -204,3 +204,27 @@ async def test_who_is_read_only_by_its_word_says_for_whom_it_waits() -> None:
     eu.do(Confirm(), 5)
     us.fetch(eu, 6)
     assert _problems(eu) == _problems(us) == {}
+
+
+async def test_a_region_lags_until_its_whole_sync_has_ended(autojump_clock: MockClock) -> None:
+    """Both said that nothing was left to cross, and the home that nothing would be lost with it."""
+    one = found()
+    one.make(b"early")
+    two = enter("two", [one])
+    assert not sync(one, two, steps=1)
+    idle = cast("Replicating", SimpleNamespace(progress={}))
+    home, late = (
+        RegionLag(regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget()) for site in (one, two)
+    )
+
+    def shown_lag() -> list[tuple[str, int, float, float]]:
+        rows = (*home.report("two").regions, *late.report("one").regions)
+        return [(row.state, row.lag_commands, row.lag_seconds, row.rpo_seconds) for row in rows]
+
+    assert shown_lag() == [("syncing", 1, 0, 0)] * 2
+    await trio.sleep(100)
+    assert shown_lag() == [("syncing", 1, 100, 100), ("syncing", 1, 100, 0)]
+    assert [one.code for lag in (home, late) for one in lag.symptoms()] == [health.REGION_LAGS] * 2
+    assert sync(one, two)
+    one.do(Acked(two.region, cursor(two, one)))
+    assert shown_lag() == [("active", 0, 0, 0)] * 2
