@@ -1,6 +1,7 @@
 """DATA/unshipped: what this region had changed and another never had, when that became the home of it.
 
 unshipped/REALM-EPOCH-HOME/path...    plain files, at their paths; a folder in the making has `.new` behind it
+unshipped/REALM-EPOCH-HOME/(too long DIGEST)/name    where a path is; `(too long DIGEST).path` has that of the folder
 unshipped/REALM-EPOCH-HOME.txt    at the old home: modes, owners and names of all that it had changed
 unshipped/region-N-differed-DIGEST/path...    the same of files that a comparison has found to differ from the home's,
     or of which a new home misses bytes that were here
@@ -17,6 +18,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from blake3 import blake3
+
 from dwd.adapters.durable_files import make_directories, sync_directory, sync_file
 from dwd.model.errors import StoreFailed
 from dwd.model.kept import KeptFolder
@@ -25,6 +28,8 @@ from dwd.model.shown import shown_name
 FOLDER: Final = "unshipped"
 _NEW: Final = ".new"
 _NOTES: Final = ".txt"
+_PATH_BYTES_MAX: Final = 4095  # PATH_MAX less the final NUL
+_DEPTH_MAX: Final = 256  # what makes, walks and removes folders calls itself for each
 _LOOKED_AT_MAX: Final = 10_000  # files of one folder; of others it is only said that there are some
 
 
@@ -124,8 +129,15 @@ class KeptFiles:
             raise _failed(self._path, error) from error
 
     def _inside(self, name: str, path: bytes) -> Path:
-        """Names of a volume are never '..', nor empty."""
-        return self._path / (name + _NEW) / os.fsdecode(path.lstrip(b"/"))
+        """Names of a volume are never '..', nor empty; its paths have any length. Raises OSError."""
+        top = self._path / (name + _NEW)
+        place = top / os.fsdecode(path.lstrip(b"/"))
+        if len(os.fsencode(place)) <= _PATH_BYTES_MAX and path.count(b"/") <= _DEPTH_MAX:
+            return place
+        folder = path.rpartition(b"/")[0]
+        short = f"(too long {blake3(folder).hexdigest(8)})"
+        (top / f"{short}.path").write_bytes(folder)
+        return top / short / place.name
 
 
 def _files(top: Path) -> Iterator[tuple[Path, int]]:
