@@ -6,13 +6,15 @@ no other off the list whose file stays.
 """
 
 import errno
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from difflib import unified_diff
+from difflib import Match, SequenceMatcher, unified_diff
 from itertools import islice
 from typing import Final, Literal, TypeAlias
 
 import attrs
+import trio
 
 from dwd.model.errors import NamespaceRefusal, NothingToDo, Refusal, UnknownConflict
 from dwd.model.ids import InodeNumber
@@ -26,7 +28,7 @@ from dwd.namespace.conflict_clocks import Clock, clocks
 from dwd.namespace.contested import check_not_contested, is_manual
 from dwd.namespace.locating import paths, resolve
 from dwd.namespace.merge_rows import ConflictRecord
-from dwd.namespace.queries import lookup
+from dwd.namespace.queries import extents_within, lookup
 from dwd.namespace.region_commands import SettleConflict
 from dwd.namespace.state import State
 from dwd.services.files.reading import FileReader
@@ -44,9 +46,11 @@ from dwd.wire.reports_conflicts import (
 )
 
 _LISTED_MAX: Final = 1000  # of one answer; others are asked for behind its last
+_PATHS_BYTES_MAX: Final = 256 * KIB  # likewise; of their paths, and one more: it has to fit a frame
 _LOOKED_AT: Final = 256  # rows at once
 _TEXT_BYTES_MAX: Final = 256 * KIB  # of a file that is compared by lines
 _LINES_MAX: Final = 1000  # of a comparison
+_STEPS_MAX: Final = 2_000_000  # likewise, about a second; else only the first byte that differs is told
 _PIECE_BYTES: Final = 1 * MIB  # read at once
 _NUMBERS: Final = 1 << 63  # of inodes
 
@@ -85,8 +89,8 @@ class ConflictOperations:
         """Those that nobody has resolved. Raises UnknownConflict: `after` names none."""
         found = list(islice(self._open(_number(after) if after else InodeNumber(0)), _LISTED_MAX + 1))
         lost = merge_rows.lost_updates(self._state)
-        more = len(found) > _LISTED_MAX
-        return ConflictListReport(conflicts=tuple(self._rows(found[:_LISTED_MAX])), more=more, lost_updates=lost)
+        rows = tuple(_fitting(self._rows(found[:_LISTED_MAX])))
+        return ConflictListReport(conflicts=rows, more=len(found) > len(rows), lost_updates=lost)
 
     def _open(self, last: InodeNumber) -> Iterator[_Found]:
         while rows := list(merge_rows.conflicts(self._state, last, _LOOKED_AT)):
@@ -116,20 +120,25 @@ class ConflictOperations:
         lines: tuple[str, ...] = ()
         if differ_at is not None and max(found.winner.size, found.kept.size) <= _TEXT_BYTES_MAX:
             texts = [bytes(await self.reader.read(one.number, 0, one.size)) for one in (found.winner, found.kept)]
-            lines = _compared(*texts)
+            lines = await trio.to_thread.run_sync(_compared, *texts)
         return ConflictDiffReport(id=conflict, differ_at=differ_at, lines=lines)
 
     async def _first_difference(self, one: Inode, other: Inode) -> int | None:
-        size = min(one.size, other.size)
-        for offset in range(0, size, _PIECE_BYTES):
+        size, offset = min(one.size, other.size), 0
+        while (offset := min(self._next_bytes(file, offset, size) for file in (one, other))) < size:
+            await trio.lowlevel.checkpoint()  # bytes that are in the log are read without one
             length = min(_PIECE_BYTES, size - offset)
             mine = bytes(await self.reader.read(one.number, offset, length))
             theirs = bytes(await self.reader.read(other.number, offset, length))
             if mine != theirs:
-                return offset + next(
-                    at for at, pair in enumerate(zip(mine, theirs, strict=False)) if pair[0] != pair[1]
-                )
+                unlike = (at for at, pair in enumerate(zip(mine, theirs, strict=False)) if pair[0] != pair[1])
+                return offset + next(unlike, min(len(mine), len(theirs)))  # one may have been cut meanwhile
+            offset += length
         return None if one.size == other.size else size
+
+    def _next_bytes(self, file: Inode, offset: int, end: int) -> int:
+        """Where the hole at this offset ends, if there is one: it may have terabytes."""
+        return next((start for start, _ in extents_within(self._state, file.number, offset, end)), end)
 
     def _find(self, conflict: str) -> _Found:
         number = _number(conflict)
@@ -301,11 +310,39 @@ def _number(conflict: str) -> InodeNumber:
     raise UnknownConflict(f"{conflict!r} names no conflict")
 
 
+def _fitting(rows: Iterable[ConflictRow]) -> Iterator[ConflictRow]:
+    """The first of them, as many as one answer takes."""
+    left = _PATHS_BYTES_MAX
+    for row in rows:
+        yield row
+        left -= sum(len(one.path.encode()) for one in (row.kept, row.winner) if one is not None)
+        if left <= 0:
+            return
+
+
+class _Trial(SequenceMatcher[str]):
+    """Matches lines as unified_diff() will, until it has no steps left: there may be as many as pairs, or more."""
+
+    def __init__(self, mine: Sequence[str], theirs: Sequence[str]) -> None:
+        super().__init__(None, mine, theirs)
+        self.left = _STEPS_MAX
+        counts, common = Counter(theirs), len(theirs) // 100 + 1  # lines that are more common are not looked for
+        self._steps = [1 + (counts[line] if counts[line] <= common else 0) for line in mine]
+
+    def find_longest_match(self, alo: int = 0, ahi: int | None = None, blo: int = 0, bhi: int | None = None) -> Match:
+        self.left -= sum(self._steps[alo:ahi])
+        return super().find_longest_match(alo, ahi, blo, bhi) if self.left >= 0 else Match(alo, blo, 0)
+
+
 def _compared(one: bytes, other: bytes) -> tuple[str, ...]:
-    """Lines that differ, with some around them; none if either is no text."""
+    """Lines that differ, with some around them; none if either is no text, or it would take long."""
     try:
         mine, theirs = one.decode().splitlines(), other.decode().splitlines()
     except UnicodeDecodeError:
+        return ()
+    trial = _Trial(mine, theirs)
+    trial.get_matching_blocks()
+    if trial.left < 0:
         return ()
     lines = unified_diff(mine, theirs, "winner", "loser", lineterm="")
     return tuple(shown_text(line) for line in islice(lines, _LINES_MAX))
