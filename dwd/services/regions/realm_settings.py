@@ -155,7 +155,7 @@ class RealmSettings:
         if not self.regions.me:
             raise NothingToDo("this volume has no regions: `dwd region token create` makes it the first of a group")
         above = self._realms[top.realm]
-        about = (top.number, above.home, 1, above.mode, above.level)
+        about = (top.number, above.home, 1, above.mode, above.level, above.forwards)
         return PutRealm(next_realm(self.regions.metadata.state), *about, voters=above.voters)
 
     def _check_home(self, realm: PutRealm) -> None:

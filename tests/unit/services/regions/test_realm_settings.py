@@ -175,3 +175,11 @@ async def test_what_to_do_with_a_directory_that_is_too_large(monkeypatch: pytest
     volume.make(b"f", parent=volume.make(b"d", DIRECTORY).number)
     with pytest.raises(RegionRefused, match=r"more than 10000 files.*say it of a new, empty directory"):
         await settings(volume).set("/d", "home")
+
+
+async def test_a_directory_that_gets_a_level_goes_on_forwarding() -> None:
+    """It became read-only in all other regions, which nobody had asked for."""
+    volume = group(TWO, THREE)
+    volume.make(b"safe", DIRECTORY)
+    await settings(volume).set("/", forwards=True)
+    assert (await settings(volume).set("/safe", level="quorum")).realm.forwards
