@@ -327,6 +327,9 @@ class Flusher:
                 if _is_fence(error):
                     await self._fenced(flight, durable=durable)
                     return
+                if not flight.bytes and isinstance(error, NamespaceRefusal) and error.number == errno.EROFS:
+                    self._land(flight, ())  # its home is in another region, and it was only read here
+                    return
                 if tries <= _TRIES_MAX:
                     log.warning("a store of %d bytes failed (try %d): %s", flight.bytes, tries, error)
                 if tries >= _TRIES_MAX and trio.current_time() - began >= self._endurance(error):

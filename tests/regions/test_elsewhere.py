@@ -124,3 +124,13 @@ def test_bytes_of_two_homes_at_once(two: tuple[Site, Site]) -> None:
         wait_until((here / "theirs").read_bytes, "it was sent", 30)
         os.fsync(ours.fileno())
     assert wait_until_same(there, here)["ours/file"][-1] == b"ours"
+
+
+def test_reading_elsewhere_is_no_failure(two: tuple[Site, Site]) -> None:
+    """The time of access was sent three times in vain, with a warning each."""
+    home, away = two
+    here, there = home.mount(), away.mount()
+    durably(here / "file", b"read")
+    wait_until_same(here, there)
+    away.unmount()
+    assert "failed" not in (away.data / "dwfs.log").read_text()
