@@ -120,7 +120,7 @@ class ConflictOperations:
         lines: tuple[str, ...] = ()
         if differ_at is not None and max(found.winner.size, found.kept.size) <= _TEXT_BYTES_MAX:
             texts = [bytes(await self.reader.read(one.number, 0, one.size)) for one in (found.winner, found.kept)]
-            lines = await trio.to_thread.run_sync(_compared, *texts)
+            lines = await trio.to_thread.run_sync(_compared, texts[0], texts[1])
         return ConflictDiffReport(id=conflict, differ_at=differ_at, lines=lines)
 
     async def _first_difference(self, one: Inode, other: Inode) -> int | None:
