@@ -94,18 +94,16 @@ async def test_holes_stay_holes(tmp_path: Path) -> None:
     assert (await copy.stat()).st_blocks * 512 < MIB
 
 
-@pytest.mark.parametrize(("name", "depth"), [(b"\xff" * 255, 15), (b"d", 1100)], ids=["long", "deep"])
-async def test_a_path_that_the_data_folder_has_no_room_for(tmp_path: Path, name: bytes, depth: int) -> None:
-    """With the first the old home never followed the new one; the second ended its daemon at each start."""
-    one, two = _parting()
-    folder = ROOT
-    for _ in range(depth):
-        folder = one.make(name, DIRECTORY, folder).number
-    one.write(one.make(b"f" * 250, parent=folder).number, 0, b"far down")
-    await _follow(one, two, tmp_path)
-    (copy,) = await trio.Path(tmp_path).glob("*/*/(too long *)/f*")
-    assert await copy.read_bytes() == b"far down"
-    assert await trio.Path(f"{copy.parent}.path").read_bytes() == (b"/" + name) * depth
+@pytest.mark.parametrize("folder", [(b"/" + b"\xff" * 255) * 15, b"/d" * 1100], ids=["long", "deep"])
+def test_a_path_that_the_data_folder_has_no_room_for(tmp_path: Path, folder: bytes) -> None:
+    """With the first the old home never followed the new one; the second was a RecursionError."""
+    kept = KeptFiles(tmp_path)
+    kept.begin("branch")
+    kept.append("branch", folder + b"/" + b"f" * 250, 0, b"far down")
+    kept.finish("branch")
+    (copy,) = tmp_path.glob("*/branch/(too long *)/f*")
+    assert copy.read_bytes() == b"far down"
+    assert Path(f"{copy.parent}.path").read_bytes() == folder
 
 
 def _kept(data: Path) -> list[list[str]]:
