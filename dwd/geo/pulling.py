@@ -29,7 +29,7 @@ LOG_ROWS_MAX: Final = 512  # of one command; the next takes the rest
 LOG_BYTES_MAX: Final = 1 * MIB  # likewise: a command must fit in an append of the log
 REST_S_MIN: Final = 0.1  # after the first failure; twice as long after each that follows
 REST_S_MAX: Final = 5.0
-_ROW_BYTES: Final = 256  # counted for each command, and for each range
+_ROW_BYTES: Final = 256  # counted for each command, and for each range or inline piece
 
 
 @attrs.frozen
@@ -256,4 +256,4 @@ def _weight(entry: Shipped) -> int:
     if not isinstance(operation, StoreData):
         return 4 * _ROW_BYTES + len(getattr(operation, "value", b"")) + len(getattr(operation, "target", b""))
     inline = sum(len(raw) for file in operation.files for _, raw in file.inline)
-    return inline + _ROW_BYTES * (1 + sum(1 + len(file.ranges) for file in operation.files))
+    return inline + _ROW_BYTES * (1 + sum(1 + len(file.ranges) + len(file.inline) for file in operation.files))
