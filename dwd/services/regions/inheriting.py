@@ -12,6 +12,7 @@ from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
 from dwd.namespace import region_rows
 from dwd.namespace.commands import Replicate, Shipped
+from dwd.namespace.fitting import fitting
 from dwd.namespace.passing import holds_up, names_bytes, passed
 from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.ports import RegionCalls
@@ -67,7 +68,7 @@ class Heir:
         state = self.metadata.state
         while (record := region_rows.find_region(state, self.home)) is not None and not record.torn:
             plain, every = await self._next(witness, record.applied)
-            entries = tuple(map(passed, every)) if passing else plain
+            entries = fitting(tuple(map(passed, every)) if passing else plain)
             if not entries:
                 return bool(every)
             done = await self.metadata.perform(Replicate(self.home, record.applied, entries, entries[-1].index))

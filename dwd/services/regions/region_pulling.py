@@ -27,6 +27,7 @@ from dwd.model.segment import Segment
 from dwd.model.units import MIB, NS_PER_S
 from dwd.namespace import merging, missing, region_rows, witnessing
 from dwd.namespace.commands import FileData, Replicate, Shipped, StoreData
+from dwd.namespace.fitting import fitting
 from dwd.namespace.policies import effective, strongest
 from dwd.namespace.promising import is_given_up
 from dwd.namespace.records import RegionRecord
@@ -299,7 +300,9 @@ class RegionPuller:
     async def _log(self, pull: Pull, effect: Log) -> None:
         """Once it is on its way, its segments are in flight until the outcome is known, whether or not we wait."""
         await self._metadata.catch_up()  # a backlog may come faster than the state store's disk takes it
-        entries = tuple(map(self._ours, effect.entries))
+        entries = fitting([self._ours(entry) for entry in effect.entries])  # bytes that are lacking make more ranges
+        if len(entries) < len(effect.entries):
+            effect = Log(effect.after, effect.entries[: len(entries)], entries[-1].index)
         operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere, says_passable=True)
         named = [self._stored.pop(entry.index).segment for entry in effect.entries if entry.index in self._stored]
         if not self._acks_s:  # our word is waited for
