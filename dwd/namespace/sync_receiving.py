@@ -25,6 +25,7 @@ from dwd.model.region import RealmId, RegionId
 from dwd.namespace import keys, merging, records, region_rows
 from dwd.namespace.announcing import Announcement, announcements
 from dwd.namespace.commands import StoreData, Transfer
+from dwd.namespace.fitting import in_parts
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
@@ -275,7 +276,7 @@ class _CatchUp:
         contests = tuple(copy.contest for copy in files if copy.contest is not None)
         if rows or holes:
             step = Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
-            yield replace(step, data=some.data)
+            yield from in_parts(state, replace(step, data=some.data))
 
     def _take(self, files: Sequence[FileCopy]) -> Generator[Step, Answer, None]:
         for some in announcements(self._state, self._region, files, self._doubts.content):

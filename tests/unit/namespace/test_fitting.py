@@ -1,0 +1,82 @@
+"""A whole sync is logged in commands that Raft takes, whatever its files are like: a longer one ends the daemon."""
+
+import pytest
+
+from dwd.model.errors import RegionRefused
+from dwd.model.ids import ROOT, LogIndex
+from dwd.model.limits import XATTR_BYTES_PER_INODE_MAX
+from dwd.namespace import sync_sending
+from dwd.namespace.commands import RemoveXattr, SetXattr, Transfer, encode_command
+from dwd.namespace.fitting import in_parts
+from dwd.namespace.region_commands import Contest
+from dwd.namespace.sync_receiving import catch_up
+from dwd.raft.replication import APPEND_BYTES_MAX
+from tests.unit.namespace.sites import Site, drive, enter, found, sync
+
+
+@pytest.fixture(autouse=True)
+def _unwatched(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Site, "keep", lambda *_: None)  # it would read all files behind each command
+
+
+def _longest(site: Site) -> int:
+    return max(len(encode_command(command)) for command in site.log)
+
+
+def _with_xattrs(*counts: int) -> Site:
+    """Files with so many attributes, each a sixteenth of what one may have."""
+    home = found()
+    for file, count in enumerate(counts):
+        number = home.make(b"%d" % file).number
+        home.write(number, 0, b"bytes")
+        for name in (b"user.%02d" % one for one in range(count)):
+            home.do(SetXattr(number, name, bytes(XATTR_BYTES_PER_INODE_MAX // 16 - len(name))))
+    return home
+
+
+@pytest.mark.parametrize("counts", [(16,), (7, 10)])
+def test_the_largest_attributes(counts: tuple[int, ...]) -> None:
+    """Of one file, or of the last of an answer on top of the others."""
+    home = _with_xattrs(*counts)
+    late = enter("two", [home])
+    assert sync(home, late)
+    assert late.view() == home.view()
+    assert _longest(late) <= APPEND_BYTES_MAX
+
+
+@pytest.mark.parametrize("steps", range(3, 7))
+def test_broken_off_a_file_counts_the_attributes_that_it_has(steps: int) -> None:
+    """It may be taken over so. And the next sync brings the rest."""
+    home = _with_xattrs(16)
+    late = enter("two", [home])
+    drive(catch_up(late.state, home.region, sync_sending.begin(home.state)), home, late, steps)
+    for inode, xattrs, *_ in late.view().values():
+        assert inode.xattr_bytes == len(xattrs) * XATTR_BYTES_PER_INODE_MAX // 16
+    assert sync(home, late)
+    assert late.view() == home.view()
+
+
+def test_attributes_that_were_removed() -> None:
+    """The answer does not have them, so its size says nothing of theirs."""
+    home = found()
+    late = enter("two", [home])
+    files = [home.make(b"%d" % one).number for one in range(20)]
+    every = [(number, b"user.%0250d" % one) for number in files for one in range(210)]
+    for number, name in every:
+        home.do(SetXattr(number, name, b""))
+    assert sync(home, late)
+    for number, name in every:
+        home.do(RemoveXattr(number, name))
+    assert sync(home, late)
+    assert late.view() == home.view()
+    assert _longest(late) <= APPEND_BYTES_MAX
+
+
+def test_a_contest_that_no_command_takes_is_refused() -> None:
+    """It cannot come in parts: each that is put takes the place of the one before."""
+    site = found()
+    row = site.make(b"file")
+    names = tuple((ROOT, b"%0255d" % one, b"%0255d" % -one) for one in range(2100))
+    step = Transfer(site.region, LogIndex(1), inodes=(row,), contests=(Contest(row.number, None, names),))
+    with pytest.raises(RegionRefused, match="has lost 2100 names in conflicts"):
+        list(in_parts(site.state, step))
