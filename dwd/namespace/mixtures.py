@@ -20,6 +20,7 @@ from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import ROOT_REALM, RealmId, RegionId, RegionStanding
 from dwd.namespace import keys, outbox, records, region_rows, transferring
+from dwd.namespace.fitting import fitting
 from dwd.namespace.outcomes import Done
 from dwd.namespace.realms import is_mixture, recorded, shown
 from dwd.namespace.records import RealmRecord
@@ -153,10 +154,18 @@ def commands(state: State, realms: Sequence[RealmRecord], beat: Callable[[int], 
     empty, step = opening(realms), _LOGGED_AT_ONCE
     rows, names = list(tree.rows()), tree.names
     return [
-        *(replace(empty, inodes=tuple(rows[at : at + step])) for at in range(0, len(rows), step)),
+        *(replace(empty, inodes=some) for some in _at_once(rows)),
         *(replace(empty, entries=tuple(names[at : at + step])) for at in range(0, len(names), step)),
         *(TakeMixture((one,), takes=True) for one in empty.realms),
     ]
+
+
+def _at_once(rows: Sequence[Inode]) -> Iterator[tuple[Inode, ...]]:
+    """A symbolic link has its target in its row."""
+    at = 0
+    while some := fitting(rows[at : at + _LOGGED_AT_ONCE]):
+        yield some
+        at += len(some)
 
 
 class _Tree:

@@ -4,14 +4,16 @@ import pytest
 
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import ROOT, LogIndex
-from dwd.model.limits import XATTR_BYTES_PER_INODE_MAX
-from dwd.namespace import sync_sending
-from dwd.namespace.commands import RemoveXattr, SetXattr, Transfer, encode_command
+from dwd.model.limits import SYMLINK_BYTES_MAX, XATTR_BYTES_PER_INODE_MAX
+from dwd.model.region import ROOT_REALM
+from dwd.namespace import region_rows, sync_sending
+from dwd.namespace.commands import Link, RemoveXattr, SetXattr, Transfer, encode_command
 from dwd.namespace.fitting import in_parts
 from dwd.namespace.region_commands import Contest
 from dwd.namespace.sync_receiving import catch_up
 from dwd.raft.replication import APPEND_BYTES_MAX
-from tests.unit.namespace.sites import Site, drive, enter, found, sync
+from tests.unit.namespace.sites import Site, drive, enter, found, listing_sync, sync, take_mixtures
+from tests.unit.namespace.volume import LINK
 
 
 @pytest.fixture(autouse=True)
@@ -80,3 +82,17 @@ def test_a_contest_that_no_command_takes_is_refused() -> None:
     step = Transfer(site.region, LogIndex(1), inodes=(row,), contests=(Contest(row.number, None, names),))
     with pytest.raises(RegionRefused, match="has lost 2100 names in conflicts"):
         list(in_parts(site.state, step))
+
+
+def test_a_mixture_with_long_symbolic_links() -> None:
+    """Their rows have come and their names have not: each is put anew, with one link."""
+    home = found()
+    for name in range(APPEND_BYTES_MAX // SYMLINK_BYTES_MAX):
+        number = home.make(b"%d" % name, LINK, target=b"t" * SYMLINK_BYTES_MAX).number
+        home.do(Link(number, ROOT, b"%d too" % name))
+    heir = enter("two", [home])
+    listing_sync(home, heir, 9)
+    assert (heir.state.volume.inodes, heir.find(b"0")) == (home.state.volume.inodes, None)
+    assert take_mixtures(heir, [region_rows.realms(heir.state)[ROOT_REALM]])
+    heir.check()
+    assert _longest(heir) <= APPEND_BYTES_MAX
