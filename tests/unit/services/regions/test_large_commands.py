@@ -1,5 +1,7 @@
 """What comes from another region is logged in commands that Raft takes: a longer one ends the daemon (R10)."""
 
+from functools import partial
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -35,7 +37,7 @@ async def test_many_small_pieces_count(autojump_clock: MockClock) -> None:
         pieces = tuple((_FAR + 2 * size * at, bytes(size)) for at in range(SEGMENT_RANGES_MAX))
         for name in range(19):
             one.do(StoreData(None, (FileData(one.make(b"%d" % name).number, (), pieces),)))
-        vars(world.regions[two.region].metadata)["catch_up"] = lambda: trio.sleep(0.5)  # more answers come meanwhile
+        vars(world.regions[two.region].metadata)["catch_up"] = partial(trio.sleep, 0.5)  # more answers come
         async with pulling(world):
             await trio.sleep(30)
     assert two.state.volume.inline_bytes == one.state.volume.inline_bytes
