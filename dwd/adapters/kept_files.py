@@ -135,7 +135,7 @@ class KeptFiles:
         if len(os.fsencode(place)) <= _PATH_BYTES_MAX and path.count(b"/") <= _DEPTH_MAX:
             return place
         folder = path.rpartition(b"/")[0]
-        short = f"(too long {blake3(folder).hexdigest(8)})"
+        short = f"(too long {blake3(folder).hexdigest(16)})"  # of two with one, a link would stand for the other's file
         (top / f"{short}.path").write_bytes(folder)
         return top / short / place.name
 

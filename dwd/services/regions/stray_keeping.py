@@ -6,6 +6,7 @@ those of which the new home turns out to miss bytes.
 """
 
 import logging
+import re
 import stat
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
@@ -34,6 +35,7 @@ from dwd.services.metadata.snapshots import Snapshots
 
 _log = logging.getLogger("dwd")
 _INCOMPLETE: Final = b"/(incomplete)"  # the folder of copies in which zeros stand for bytes that never came here
+_LIKE_OURS: Final = re.compile(rb"/\(+(incomplete\)|too long )")  # that folder, and those that KeptFiles makes
 _PIECE_BYTES: Final = 4 * MIB
 _NOTES_MAX: Final = 100_000  # lines; the last says that there was more
 _HEADING: Final = "# What had changed here, as it was in the end; below each directory all names that it had then."
@@ -107,7 +109,8 @@ class StrayKeeping:
         if notes:
             await trio.to_thread.run_sync(self.files.note, name, notes)
         for path, inode in found:
-            await self._copy(name, _INCOMPLETE + path if has_missing(self.state, inode.number) else path, inode)
+            place = _apart(path)
+            await self._copy(name, _INCOMPLETE + place if has_missing(self.state, inode.number) else place, inode)
         await trio.to_thread.run_sync(self.files.finish, name)
         _log.warning("%d files that region %d does not have are kept in unshipped/%s", len(found), home, name)
 
@@ -121,6 +124,11 @@ class StrayKeeping:
             await trio.to_thread.run_sync(self.files.append, name, path, run.start, data)
             end = run.stop
         await trio.to_thread.run_sync(self.files.append, name, path, max(end, inode.size), b"")
+
+
+def _apart(path: bytes) -> bytes:
+    """With one more bracket, if it is called as something of ours: other files would be written through a link."""
+    return b"/(" + path[1:] if _LIKE_OURS.match(path) else path
 
 
 def _next_run(state: State, number: InodeNumber, offset: int) -> range:

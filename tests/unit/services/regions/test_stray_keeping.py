@@ -7,17 +7,19 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 import trio
+from blake3 import blake3
 
 from dwd.adapters.kept_files import KeptFiles
 from dwd.model.ids import ROOT
+from dwd.model.segment import NOWHERE
 from dwd.model.units import MIB
-from dwd.namespace.commands import SetAttributes, Unlink
-from dwd.services.files.reading import FileReader
+from dwd.namespace.commands import FileData, SetAttributes, StoreData, Unlink
+from dwd.services.files.reading import SalvagingReader
 from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.stray_keeping import StrayKeeping
 from tests.unit.namespace.sites import Site, copy_of, enter, found, ship, sync
 from tests.unit.namespace.test_regions import take_over
-from tests.unit.namespace.volume import DIRECTORY
+from tests.unit.namespace.volume import DIRECTORY, LINK
 from tests.unit.services.regions.region_world import Region, World
 
 if TYPE_CHECKING:
@@ -32,7 +34,7 @@ async def _follow(site: Site, home: Site, data: Path) -> None:
     """Hear of a new home, keep what it lacks, and have all of it."""
     consensus = cast("Consensus", SimpleNamespace(flush=_nothing, reads=SimpleNamespace(barrier=_nothing)))
     snapshots = Snapshots(consensus, lambda: nullcontext(copy_of(site.state).store))
-    reader = FileReader(site.state, Region(site, World()).segments)
+    reader = SalvagingReader(site.state, Region(site, World()).segments)
     ship(home, site)
     await StrayKeeping(snapshots, reader, site.state, KeptFiles(data)).keep(home.region)
     assert sync(home, site)
@@ -104,6 +106,22 @@ def test_a_path_that_the_data_folder_has_no_room_for(tmp_path: Path, folder: byt
     (copy,) = tmp_path.glob("*/branch/(too long *)/f*")
     assert copy.read_bytes() == b"far down"
     assert Path(f"{copy.parent}.path").read_bytes() == folder
+
+
+@pytest.mark.parametrize("ours", ["(incomplete)", "(too long {})", "(too long {}).path"])
+async def test_a_name_like_one_of_ours_leads_nowhere(tmp_path: Path, ours: str) -> None:
+    """As a file it kept the old home from following; as a symbolic link it had the daemon write where it led."""
+    (one, two), outside, parent = _parting(), trio.Path(tmp_path / "outside"), ROOT
+    await outside.mkdir()
+    name, target = ours.format(blake3(b"/d" * 256).hexdigest(16)), outside / ("new" if ".path" in ours else "")
+    one.make(name.encode(), LINK, target=bytes(target))
+    for _ in range(0 if ours == "(incomplete)" else 256):
+        parent = one.make(b"d", DIRECTORY, parent).number
+    file = one.make(b"file", parent=parent).number
+    one.do(StoreData(None, (FileData(file, ((0, 1, NOWHERE),) if parent == ROOT else ()),)))
+    await _follow(one, two, tmp_path)
+    assert not list(await outside.iterdir())
+    assert {f"({name}", name.removesuffix(".path")} <= set(_kept(tmp_path)[0])
 
 
 def _kept(data: Path) -> list[list[str]]:
