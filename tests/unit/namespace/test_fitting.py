@@ -52,8 +52,8 @@ def test_broken_off_a_file_counts_the_attributes_that_it_has(steps: int) -> None
     home = _with_xattrs(16)
     late = enter("two", [home])
     drive(catch_up(late.state, home.region, sync_sending.begin(home.state)), home, late, steps)
-    for inode, xattrs, *_ in late.view().values():
-        assert inode.xattr_bytes == len(xattrs) * XATTR_BYTES_PER_INODE_MAX // 16
+    for number in late.view():
+        assert late.inode(number).xattr_bytes == len(late.rows_of(b"X", number)) * XATTR_BYTES_PER_INODE_MAX // 16
     assert sync(home, late)
     assert late.view() == home.view()
 
