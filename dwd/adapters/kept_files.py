@@ -10,6 +10,7 @@ Rules: a folder appears whole, by one rename, its files durable before. What an 
 this program deletes it only when he says so.
 """
 
+import errno
 import os
 import shutil
 from collections.abc import Iterator, Sequence
@@ -129,15 +130,25 @@ class KeptFiles:
             raise _failed(self._path, error) from error
 
     def _inside(self, name: str, path: bytes) -> Path:
-        """Names of a volume are never '..', nor empty; its paths have any length. Raises OSError."""
+        """Names of a volume are never '..', nor empty; its paths have any length. Raises OSError.
+
+        Users say where links lead, and we may be root: nothing is written through one.
+        """
         top = self._path / (name + _NEW)
         place = top / os.fsdecode(path.lstrip(b"/"))
-        if len(os.fsencode(place)) <= _PATH_BYTES_MAX and path.count(b"/") <= _DEPTH_MAX:
+        if len(os.fsencode(place)) <= _PATH_BYTES_MAX and path.count(b"/") <= _DEPTH_MAX and _is_direct(top, place):
             return place
         folder = path.rpartition(b"/")[0]
         short = f"(too long {blake3(folder).hexdigest(16)})"  # of two with one, a link would stand for the other's file
-        (top / f"{short}.path").write_bytes(folder)
-        return top / short / place.name
+        note, place = top / f"{short}.path", top / short / place.name
+        if not (_is_direct(top, note) and _is_direct(top, place)):
+            raise OSError(errno.ELOOP, f"{shown_name(path)} would be written through a symbolic link")
+        note.write_bytes(folder)
+        return place
+
+
+def _is_direct(top: Path, place: Path) -> bool:
+    return os.path.realpath(place) == os.path.realpath(top) + str(place).removeprefix(str(top))
 
 
 def _files(top: Path) -> Iterator[tuple[Path, int]]:

@@ -126,3 +126,19 @@ async def test_a_name_like_one_of_ours_leads_nowhere(tmp_path: Path, ours: str) 
 
 def _kept(data: Path) -> list[list[str]]:
     return [[file.name for file in Path(folder).iterdir()] for folder in KeptFiles(data).names()]
+
+
+@pytest.mark.parametrize("below", [b"", b"/inner"])
+def test_nothing_is_written_through_a_link(tmp_path: Path, below: bytes) -> None:
+    """A file without a name is kept under one that a user can give to a link."""
+    files, outside = KeptFiles(tmp_path / "data"), tmp_path / "outside"
+    if below:
+        outside.mkdir()
+    files.begin("kept")
+    files.link("kept", b"/inode 7", bytes(outside))
+    files.append("kept", b"/inode 7" + below, 0, b"bytes")
+    files.finish("kept")
+    assert not outside.is_file()
+    assert not (outside / "inner").exists()
+    (kept,) = (tmp_path / "data/unshipped/kept").glob("(*)/*")
+    assert kept.read_bytes() == b"bytes"
