@@ -104,7 +104,7 @@ def opening(realms: Sequence[RealmRecord]) -> TakeMixture:
 def _realm_of(state: State, inode: Inode) -> RealmId:
     """What was dissolved is part of the one above it; of one that is not known here, the root's."""
     known = region_rows.realms(state)
-    return whole(state, known.get(inode.realm, known[ROOT_REALM]))
+    return whole(state, known.get(inode.realm, known[ROOT_REALM])) if known else ROOT_REALM
 
 
 def _become_home(state: State, realm: RealmRecord) -> None:
