@@ -1,7 +1,7 @@
 """DATA/unshipped: what this region had changed and another never had, when that became the home of it.
 
 unshipped/REALM-EPOCH-HOME/path...    plain files, at their paths; a folder in the making has `.new` behind it
-unshipped/REALM-EPOCH-HOME/(too long DIGEST)/name    where a path is; `(too long DIGEST).path` has that of the folder
+unshipped/REALM-EPOCH-HOME/(too long DIGEST)/name    if a path is too long, or leads through a link; `.path` has it
 unshipped/REALM-EPOCH-HOME.txt    at the old home: modes, owners and names of all that it had changed
 unshipped/region-N-differed-DIGEST/path...    the same of files that a comparison has found to differ from the home's,
     or of which a new home misses bytes that were here

@@ -289,7 +289,7 @@ class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
         False  # though it is torn, what it does in active-active realms comes by its outbox, and not as rows
     )
     passed: tuple[RealmId, ...] = ()  # it was their home, by its word, while they were no realms here
-    merged: tuple[tuple[RealmId, LogIndex], ...] = ()  # these have its changes so far by a copy: cuts.py
+    merged: tuple[tuple[RealmId, LogIndex], ...] = ()  # these have its changes so far, whatever the cursor says
 
     @property
     def is_present(self) -> bool:

@@ -29,7 +29,10 @@ class GeoReplication(Protocol):
         """How far one region, or each, is: in seconds, bytes and commands (`dwd region ls`, `status`)."""
 
     async def force_sync(self, region: str) -> RegionReport:
-        """Begin to compare all that a region is the home of with what is here (`dwd region sync`)."""
+        """Begin to compare all that a region is the home of with what is here (`dwd region sync`).
+
+        Active-active directories that were found unlike are copied anew, and are read-only here until then.
+        """
 
     async def resolve_conflict(self, conflict: str, keep: Keep | None, take: str = "") -> ConflictResolveReport:
         """Say which version of a file counts that two regions changed at once (`dwd conflict resolve`).
