@@ -156,6 +156,8 @@ def is_enough(state: State, opening: Transfer) -> bool:
     """Whether a cut has every change that cannot come again: ours, those that we have had, and those of the removed."""
     if opening.cut is None or opening.cut.unsettled is None:
         return False
+    if lacks_ours(state, opening.region):  # the opening may have said that it is the home of more
+        return False
     gone = {one.id for one in region_rows.regions(state) if not one.is_present}
     if any(region == state.volume.region or region in gone for region, _ in opening.cut.unsettled):
         return False
