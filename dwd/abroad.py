@@ -23,6 +23,7 @@ from dwd.services.files.space import SpaceKeeper
 from dwd.services.files.storing import FileWriter
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions.agreeing import Agreeing
 from dwd.services.regions.branches import Branches
 from dwd.services.regions.conflict_operations import ConflictOperations
 from dwd.services.regions.fail_over import FailOver
@@ -144,7 +145,8 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     pacing = Pacing(metadata.state, SystemClock())
     syncing = strays, Descending(snapshots, strays.keep_differing).differing
     replicating = Replicating(metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds)
-    realms = RealmSettings(regions, peering.regions, snapshots)
+    agreeing = Agreeing(metadata, peering.regions, consensus, mounts.expect_others)
+    realms = RealmSettings(regions, peering.regions, snapshots, agreeing)
     levels = Levels(metadata.state, BootClock(), target, lambda: consensus.alone)
     mounts.is_lag_bounded = target.is_bound
     sessions = SessionsOfOthers(metadata, peering.regions)

@@ -1,11 +1,12 @@
 """What an answer of the daemon means here: the reply that was expected, or the failure that it reports."""
 
 import errno
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from dwd.model.errors import DwError, Fault, NamespaceRefusal, NoSpace
 from dwd.wire.messages import Failed, Reply
 
+ANEW_MAX: Final = 8  # times that one change is asked for anew; then its refusal stands
 _Expected = TypeVar("_Expected", bound=Reply)
 
 
@@ -27,6 +28,11 @@ def expect(reply: Reply, kind: type[_Expected]) -> _Expected:
     if not isinstance(reply, kind):
         raise DaemonFault("bad-reply", errno.EIO, f"{type(reply).__name__} where {kind.__name__} belongs")
     return reply
+
+
+def is_to_be_asked_anew(error: DwError) -> bool:
+    """Whether a change was declined while its directory was closed among regions, which is over (ADR 37)."""
+    return isinstance(error, NamespaceRefusal) and error.number == errno.EAGAIN
 
 
 def failure_of(failed: Failed) -> DwError:

@@ -45,7 +45,7 @@ from dwd.wire.messages import (
     Welcome,
     decode_answer,
 )
-from dwfs.answers import expect
+from dwfs.answers import ANEW_MAX, expect, is_to_be_asked_anew
 from dwfs.cache.lasting import LastingAnswers
 from dwfs.cache.spinning import SpinPolicy
 from dwfs.calls import Call, Calls
@@ -172,8 +172,15 @@ class Client:
 
     async def mutate(self, operation: NamespaceOperation) -> Done:
         """Change the namespace. Raises as call()."""
-        request = Mutate(self._calls.number(), self._calls.answered(), operation)
-        return expect(await self.call(request), Changed).done
+        tries = 0
+        while True:
+            request = Mutate(self._calls.number(), self._calls.answered(), operation)
+            try:
+                return expect(await self.call(request), Changed).done
+            except DwError as error:
+                tries += 1
+                if tries > ANEW_MAX or not is_to_be_asked_anew(error):
+                    raise
 
     @property
     def is_connected(self) -> bool:

@@ -1,7 +1,7 @@
 """What a mount's requests are to the daemon: which are answered from the state, and what holding them costs."""
 
 import errno
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from operator import attrgetter
 from typing import Final, TypeAlias, assert_never
 
@@ -80,6 +80,11 @@ def check_room(services: MountServices, session: SessionId, request: wire.Mutate
 def changed(outcome: Outcome) -> wire.Reply:
     """An outcome as a mount is told."""
     return wire.Changed(outcome) if isinstance(outcome, Done) else failed(NamespaceRefusal(outcome.number))
+
+
+async def changed_later(outcome: Awaitable[Outcome]) -> wire.Reply:
+    """The same, when it is known."""
+    return changed(await outcome)
 
 
 def changes(files: Collection[FileData]) -> bool:

@@ -18,7 +18,7 @@ from dwd.gateways.attending import attend
 from dwd.gateways.channel import Channel
 from dwd.gateways.in_hand import InHand
 from dwd.gateways.mount_leases import Barred, Foreseen, granted, in_the_way, standing
-from dwd.gateways.mount_queries import answer_to, brings, changed, changes, check_room, level_of
+from dwd.gateways.mount_queries import answer_to, brings, changed, changed_later, changes, check_room, level_of
 from dwd.gateways.mount_services import MountServices
 from dwd.gateways.places import Place, Places
 from dwd.gateways.request_traces import RequestTraces
@@ -35,13 +35,13 @@ from dwd.namespace.whiteouts import LeaveWhiteout
 from dwd.services.consensus.lead import ANYBODYS
 from dwd.services.files.mounts import Mount
 from dwd.services.metadata.routing import Asked
+from dwd.services.regions.closed_realms import NOT_AT_HOME
 from dwd.services.segments.segments import PAYLOAD_SLACK
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
 
 _HELLO_S_MAX: Final = 10.0  # a connection that says nothing must not keep a place of CONNECTIONS_MAX
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
-_NOT_AT_HOME: Final = Refused(errno.EROFS)
 _Query: TypeAlias = tuple[Frame, wire.Request]
 _GATHERED_LEAST: Final = 16  # requests of one read: beside so many a turn of the loop costs little
 _CHANGES: Final = (wire.Mutate, wire.Store)
@@ -318,7 +318,7 @@ class MountConnection:
         if kind is TakeLease and not services.mounts.grants_leases:
             raise NamespaceRefusal(errno.EOPNOTSUPP, "no leases are granted now")
         if services.forwarding.is_sent(operation):
-            self._start(frame, self._change_there(request, mount))
+            self._start(frame, changed_later(services.forwarding.change(mount.session, request)))
             return
         if kind in _GROWING:
             check_room(services, mount.session, request)
@@ -335,11 +335,10 @@ class MountConnection:
             self._answer(frame.correlation, granted(state, LeaseId(outcome.value)))
         elif self._services.levels.is_far(outcome):
             self._start(frame, self._answer_far(outcome, wire.Changed(outcome)))
+        elif outcome == NOT_AT_HOME and not request.stamp:
+            self._start(frame, changed_later(self._services.forwarding.declined(request.operation)))
         else:
             self._answer(frame.correlation, changed(as_told(state, request.operation, outcome)))
-
-    async def _change_there(self, request: wire.Mutate, mount: Mount) -> wire.Reply:
-        return changed(await self._services.forwarding.change(mount.session, request))
 
     async def _answer_far(self, outcome: Done, reply: wire.Reply) -> wire.Reply:
         await self._services.levels.reached(outcome)
@@ -362,7 +361,11 @@ class MountConnection:
 
         def done(outcome: Outcome) -> None:
             if isinstance(outcome, Refused) or outcome.value:  # it counts files whose home is elsewhere
-                self._answer(frame.correlation, changed(outcome if isinstance(outcome, Refused) else _NOT_AT_HOME))
+                refusal = outcome if isinstance(outcome, Refused) else NOT_AT_HOME
+                if refusal == NOT_AT_HOME and not is_sent:
+                    self._start(frame, changed_later(forwarding.declined(StoreData(None, request.files))))
+                else:
+                    self._answer(frame.correlation, changed(refusal))
                 return
             reply = wire.Stored(outcome.inodes, self._services.space.room().available)
             if changes(request.files) and not is_sent and self._services.levels.is_far(outcome):

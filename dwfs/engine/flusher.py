@@ -35,7 +35,7 @@ from dwd.model.limits import FLIGHTS_MAX, INLINE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import MIB
 from dwd.namespace.leases import FENCED
 from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
-from dwfs.answers import DaemonFault, expect
+from dwfs.answers import ANEW_MAX, DaemonFault, expect, is_to_be_asked_anew
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.dirty import BYTES_MAX, Dirty, DirtyFile, Flight, shipment
 from dwfs.cache.disk_index import DiskIndex
@@ -324,6 +324,8 @@ class Flusher:
                 return
             except DwError as error:
                 flight.logged = False  # that request has come to nothing
+                if is_to_be_asked_anew(error) and tries <= ANEW_MAX:
+                    continue
                 if _is_fence(error):
                     await self._fenced(flight, durable=durable)
                     return

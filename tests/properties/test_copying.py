@@ -18,6 +18,7 @@ from dwd.model.region import RealmMode, RegionId, RegionStanding
 from dwd.namespace import cuts, merge_rows, merging, outbox, realms, region_rows, taking_over
 from dwd.namespace.commands import FileData, Replicate, StoreData
 from dwd.namespace.region_commands import Acked, Confirm, Cut, PutRealm, SettleChanges
+from dwd.namespace.reshaping import for_joiner
 from dwd.namespace.state import State
 from tests.unit.namespace.merging_histories import TOKEN, Choose, History, entries_of
 from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, make, quieten, sites
@@ -26,11 +27,11 @@ _HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "25"))
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
 _STEPS: Final = 120
 _FOUND_WITHIN: Final = 1000
-_ROUNDS_MAX: Final = 12
+ROUNDS_MAX: Final = 12
 _WHOLE: Final = 1 << 30
 
 
-class _Copying(History):
+class Copying(History):
     """Outboxes drop what all have. A fourth region joins, of which each hears at its own time; others copy anew."""
 
     def __init__(self, choose: Choose, counts: Counter[str], homes: int) -> None:
@@ -82,7 +83,7 @@ class _Copying(History):
 
     def _join(self) -> None:
         first = self.sites[0]
-        new = Site(4, 4, realms=tuple(map(realms.shown, region_rows.realms(first.state).values())))
+        new = Site(4, 4, realms=tuple(map(for_joiner, region_rows.realms(first.state).values())))
         first.do(first.about(new.number, RegionStanding.ACTIVE), self.now)
         new.group = first.group
         first.group[new.number] = new
@@ -111,7 +112,7 @@ class _Copying(History):
 
     def finish(self) -> None:
         """Nothing is stuck, and everybody may write again."""
-        for _ in range(_ROUNDS_MAX):
+        for _ in range(ROUNDS_MAX):
             self.now += 10_000_000_000
             for site, other in permutations(self.sites, 2):
                 self._hear(site, other, _WHOLE)
@@ -130,7 +131,7 @@ def _histories(homes: int, seeds: range) -> Counter[str]:
     counts = Counter[str]()
     for seed in seeds:
         try:
-            history = _Copying(random.Random(seed).randrange, counts, homes)
+            history = Copying(random.Random(seed).randrange, counts, homes)
             for _ in range(_STEPS):
                 history.step()
             history.finish()

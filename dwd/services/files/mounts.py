@@ -364,7 +364,9 @@ def _is_all_ours(state: State) -> bool:
     region = state.volume.region
     realms = region_rows.realms(state).values()
     return len(realms) <= 1 and all(
-        one.home == region and one.mode is RealmMode.HOME and one.level < GeoLevel.QUORUM and not one.forwards
+        (one.home, one.mode) == (region, RealmMode.HOME)
+        and one.level < GeoLevel.QUORUM
+        and not (one.forwards or one.closed)
         for one in realms
     )
 

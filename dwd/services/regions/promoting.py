@@ -127,6 +127,7 @@ class Promotion:
             had = await self._inherit(realm)
             if not (self.force or realm.merges):
                 warning += await self._check_foremost(realm, had)
+            self._check_open(realm)
         else:
             await self._until_here(realm.home, upto)
             warning = ""
@@ -136,6 +137,14 @@ class Promotion:
             now = region_rows.realms(self._state)[realm.id]
             await self.put(replace(shown(now), home=self.regions.me, epoch=now.epoch + 1, closed=False, voters=()))
         return warning
+
+    def _check_open(self, before: RealmRecord) -> None:
+        """Raises RegionRefused: a home that cannot be asked may have said more of its shape than we know (ADR 37)."""
+        if region_rows.realms(self._state)[before.id].closed and not self.force:
+            raise RegionRefused(
+                f"region {self._name(before.home)}, its home, has closed it, to hand it over or to give it another "
+                "shape, and cannot be asked: wait for it. If it is lost, --force takes over all the same"
+            )
 
     async def _close(self, realm: RealmRecord) -> LogIndex:
         """Returns what has to be here of its home. Raises DwError: that cannot be asked, or is its home no more."""

@@ -6,8 +6,9 @@ takes changes again after a while.
 
 import errno
 import logging
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import attrs
@@ -28,8 +29,10 @@ from dwd.namespace.locating import paths, resolve
 from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm, TakeMixture
+from dwd.namespace.reshaping import needs_agreement
 from dwd.ports import RegionCalls
 from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions.agreeing import Agreeing
 from dwd.services.regions.promoting import Promotion
 from dwd.services.regions.regions import Regions, told
 from dwd.services.upkeep.questions import volume_path
@@ -60,6 +63,7 @@ class RealmSettings:
     regions: Regions
     calls: RegionCalls
     snapshots: Snapshots
+    agreeing: Agreeing
     _closed: dict[RealmId, float] = attrs.field(factory=dict, init=False)  # since when, as far as was looked
 
     @property
@@ -83,30 +87,62 @@ class RealmSettings:
             NamespaceRefusal: there is no such path.
             NothingToDo: this volume has no regions.
             RegionRefused: another region is its home, or it cannot be set apart.
-            Overloaded: it cannot fail over until all regions know each other.
+            Overloaded: it cannot fail over until all regions know each other; or they have to agree, and do not.
         """
         top = resolve(self.regions.metadata.state, volume_path(path))
-        realm = self._realm_at(top)
         if (mode, level, forwards, fails_over) != (None,) * 4:
-            chosen = realm or self._new(top)
-            self._check_home(chosen)
-            said = replace(
-                chosen,
-                mode=chosen.mode if mode is None else _MODE_NAMES[mode],
-                level=chosen.level if level is None else _LEVEL_NAMES[level],
-                forwards=chosen.forwards if forwards is None else forwards,
-            )
-            if realm is None and not may_fail_over(said):
-                said = replace(said, voters=())  # those of the directory above
-            if fails_over is not None:
-                said = self._failing_over(said, fails_over=fails_over)
-                if may_fail_over(said) and len(said.voters) >= VOTERS_MIN:  # else it is refused
-                    await self._introduce(said.voters)
-            await self._put(said)
+            wish = partial(self._wished, path, mode, level, forwards=forwards, fails_over=fails_over)
+            said = wish()
+            if fails_over is not None and may_fail_over(said) and len(said.voters) >= VOTERS_MIN:  # else it is refused
+                await self._introduce(said.voters)
+            await self._say(wish)
         now = self._realms.get(self.regions.metadata.state.inode(top.number).realm)
         if now is None:
             raise NothingToDo("this volume has no regions: `dwd region token create` makes it the first of a group")
         return RealmReport(path=path, realm=self._row(now, path))
+
+    def _wished(
+        self,
+        path: str,
+        mode: GeoModeName | None,
+        level: GeoLevelName | None,
+        *,
+        forwards: bool | None,
+        fails_over: bool | None,
+    ) -> PutRealm:
+        """The command for that, as things are now."""
+        top = resolve(self.regions.metadata.state, volume_path(path))
+        realm = self._realm_at(top)
+        chosen = realm or self._new(top)
+        self._check_home(chosen)
+        said = replace(
+            chosen,
+            mode=chosen.mode if mode is None else _MODE_NAMES[mode],
+            level=chosen.level if level is None else _LEVEL_NAMES[level],
+            forwards=chosen.forwards if forwards is None else forwards,
+        )
+        if realm is None and not may_fail_over(said):
+            said = replace(said, voters=())  # those of the directory above
+        return said if fails_over is None else self._failing_over(said, fails_over=fails_over)
+
+    async def _say(self, wish: Callable[[], PutRealm]) -> None:
+        """While the regions come to agree, the path may come to mean another directory."""
+        said = wish()
+        realm = self._concerned(said)
+        if not needs_agreement(realm, said):
+            await self._put(said)
+            return
+
+        async def say() -> None:
+            if self._concerned(now := wish()).id != realm.id:
+                raise _explained(NamespaceRefusal(errno.ESTALE))
+            await self._put(now)
+
+        await self.agreeing.while_agreed(realm, say)
+
+    def _concerned(self, said: PutRealm) -> RealmRecord:
+        """Its realm, or the one in which it is to be made."""
+        return self._realms[self.regions.metadata.state.inode(said.root).realm]
 
     def _failing_over(self, realm: PutRealm, *, fails_over: bool) -> PutRealm:
         """With all regions that there are as voters, or none. Raises NothingToDo: it is so."""
@@ -256,11 +292,14 @@ class RealmSettings:
 
         Raises RegionRefused: this region is not its home any more. Its record says who is.
         """
+        await self.agreeing.recall()
         realm = self._realms.get(request.realm)
         if realm is None or (realm.home, realm.epoch) != (self.regions.me, request.epoch):
             raise RegionRefused(f"region {self.regions.me} is not the home of realm {request.realm}")
         if is_leased(realm):
             raise Overloaded("most regions decided who is its home, and do not know yet that they do not: ask again")
+        if realm.id in self.agreeing.under_way:
+            raise Overloaded("its home is giving it another mode, or setting a directory in it apart: ask again")
         if not realm.closed:
             _log.info("region %d takes over realm %d: nothing is changed in it here", sender, realm.id)
             await self._put(replace(shown(realm), closed=True))

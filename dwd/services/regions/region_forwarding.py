@@ -5,7 +5,6 @@ change happens once, however often it is sent. Changes of one mount are sent in 
 own state: whoever asked for it reads what he wrote.
 """
 
-import errno
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -36,6 +35,7 @@ from dwd.ports import RegionCalls
 from dwd.services.files.storing import FileWriter
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.routing import Asked
+from dwd.services.regions.closed_realms import ASK_ANEW, NOT_AT_HOME, when_open
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_sessions import SessionsOfOthers
 from dwd.services.segments.segments import new_buffer
@@ -87,22 +87,28 @@ class Forwarding:
         there = StoreThere(session, request.request, request.answered, request.files, data)
         return await self._send(session, StoreData(None, request.files), there)
 
+    async def declined(self, operation: Shippable | _OfHere) -> Refused:
+        """What a mount is told of a change that has come to EROFS in our own log; see when_open()."""
+        if isinstance(operation, _OfHere):
+            return NOT_AT_HOME
+        return await when_open(self._metadata.state, operation, may_forward=True)
+
     async def _send(self, session: SessionId, operation: Shippable, request: ChangeThere | StoreThere) -> Outcome:
         with trio.move_on_after(_ANSWER_S_MAX):
             while True:
                 realm = may_change(self._metadata.state, operation)
                 if realm is None:
-                    raise Unreachable("its home has changed: ask again")
+                    return ASK_ANEW  # it is taken here by now
                 with DELAYS.during("region", self._name_of(realm.home)):
                     async with self._turns.setdefault(session, trio.Lock()):
                         reply, _ = await self._calls.ask(realm.home, request, _ANSWER_S_MAX)
                     if not isinstance(reply, ChangedThere):
                         raise BadRequest(f"region {realm.home} answers {type(reply).__name__}")
-                    if reply.outcome != Refused(errno.EROFS):
+                    if reply.outcome != NOT_AT_HOME:
                         await self._until_here(realm.home, reply.upto)
                         return self._as_here(operation, reply.outcome)
                 await trio.sleep(_AGAIN_S)  # it is not the home any more; we hear soon who is
-        return Refused(errno.EROFS)
+        return NOT_AT_HOME
 
     def _name_of(self, region: RegionId) -> str:
         record = region_rows.find_region(self._metadata.state, region)
@@ -143,19 +149,20 @@ class ChangesOfOthers:
         await self.recall()
         asked = Asked(request.operation, request.session, request.request, request.answered)
         outcome = await self._told(partial(self.metadata.ask, asked))
-        return await self._answer(as_told(self.metadata.state, request.operation, outcome))
+        return await self._answer(request.operation, as_told(self.metadata.state, request.operation, outcome))
 
     async def store(self, region: RegionId, request: StoreThere) -> ChangedThere:
         """Bytes of one."""
         await self.sessions.open(region, request.session)
         await self.recall()
         store = Store(request.request, request.answered, request.files, durable=False)
-        length = len(request.data)
-        if not length:
-            return await self._answer(await self._told(partial(self.writer.store_inline, request.session, store)))
-        buffer = new_buffer(length)
-        buffer[:length] = request.data
-        return await self._answer(await self.writer.store(request.session, store, buffer, length))
+        if length := len(request.data):
+            buffer = new_buffer(length)
+            buffer[:length] = request.data
+            outcome = await self.writer.store(request.session, store, buffer, length)
+        else:
+            outcome = await self._told(partial(self.writer.store_inline, request.session, store))
+        return await self._answer(StoreData(None, request.files), outcome)
 
     async def _told(self, submit: Callable[[Callable[[Outcome], None]], None]) -> Outcome:
         """Submit something, and wait for its outcome."""
@@ -171,8 +178,10 @@ class ChangesOfOthers:
         await answered.wait()
         return outcomes[0]
 
-    async def _answer(self, outcome: Outcome) -> ChangedThere:
+    async def _answer(self, operation: Shippable | _OfHere, outcome: Outcome) -> ChangedThere:
         """Where it must be, and known to lie before the last row of the outbox."""
+        if outcome == NOT_AT_HOME and not isinstance(operation, _OfHere):
+            outcome = await when_open(self.metadata.state, operation, may_forward=False)
         if self.levels.is_far(outcome):
             await self.levels.reached(outcome)
         upto = outbox.last(self.metadata.state)

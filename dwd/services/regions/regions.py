@@ -39,6 +39,7 @@ from dwd.namespace.realms import shown
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import EnterRegions, FoundRegions, LimitRegion, PutRegion, SpendToken
 from dwd.namespace.regions import next_region
+from dwd.namespace.reshaping import for_joiner
 from dwd.namespace.state import State
 from dwd.ports import WallClock
 from dwd.services.cluster.cluster import TOKEN_S_MAX, make_token
@@ -171,7 +172,7 @@ class Regions:
         if record is None:
             raise Overloaded("it was taken out again: ask again")
         state = self.metadata.state
-        realms = tuple(shown(realm) for realm in region_rows.realms(state).values())
+        realms = tuple(map(shown if record.witness else for_joiner, region_rows.realms(state).values()))
         every = tuple(map(told, region_rows.regions(state)))
         return RegionAccepted(record.id, state.volume.group, state.volume.seed, every, realms)
 

@@ -10,6 +10,7 @@ from dwd.namespace.region_commands import FoundRegions, PutRegion
 from dwd.namespace.state import State
 from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
+from dwd.services.regions.agreeing import Agreeing
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.services.regions.regions import Regions
 from tests.unit.namespace.volume import Volume
@@ -17,6 +18,7 @@ from tests.unit.services.cluster_group import IDENTITY, FakeListening
 from tests.unit.services.stand_ins import DirectMetadata
 
 if TYPE_CHECKING:
+    from dwd.services.metadata.routing import LeaderView
     from dwd.services.metadata.snapshots import Snapshots
 
 ONE, TWO, THREE = RegionId(1), RegionId(2), RegionId(3)
@@ -63,4 +65,6 @@ def settings_of(volume: Volume, calls: RegionCalls) -> RealmSettings:
     async def ask(question: Callable[[State, Callable[[int], None]], object]) -> object:
         return question(volume.state, lambda _: None)
 
-    return RealmSettings(regions_of(volume), calls, cast("Snapshots", SimpleNamespace(ask=ask)))
+    regions = regions_of(volume)
+    agreeing = Agreeing(regions.metadata, calls, cast("LeaderView", SimpleNamespace(term=1, leads=True)), nothing)
+    return RealmSettings(regions, calls, cast("Snapshots", SimpleNamespace(ask=ask)), agreeing)
