@@ -48,11 +48,26 @@ class Arrivals:
 
 
 @attrs.define
+class Load:
+    """The bytes of one whole sync."""
+
+    estimated: int  # by who sends them
+    asked: int = 0
+    come: int = 0
+
+    @property
+    def left(self) -> int:
+        """About so many have not come; no fewer than are on their way."""
+        return max(self.estimated, self.asked) - self.come
+
+
+@attrs.define
 class Probes:
     """The last questions to a region that are answered at once."""
 
     is_one_way: bool = False  # it has reached us between our last two tries to reach it, both in vain
     is_shut_out: bool = False  # it has said that it does not know us, and has answered nothing since
+    coming: tuple[LogIndex, int] | None = None  # what it said last of a whole sync that it takes, as in AskRegions
     _has_called: bool = False  # since the last
     _took: deque[float | None] = attrs.field(factory=lambda: deque(maxlen=_PROBES_MAX))
 

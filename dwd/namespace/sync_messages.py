@@ -16,6 +16,7 @@ from dwd.namespace.merkle import Leaf
 from dwd.namespace.region_commands import Contest, Cut, PutRealm
 
 Place: TypeAlias = tuple[InodeNumber, int]  # all before this inode, and of it what is before this hash or byte
+Copied: TypeAlias = tuple[tuple[InodeNumber, LogIndex], ...]  # by earlier syncs, as RegionRecord has it
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True):

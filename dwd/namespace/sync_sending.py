@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from dwd.model.errors import BadRequest
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
@@ -16,7 +18,7 @@ from dwd.namespace.queries import extents_within
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
-from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
+from dwd.namespace.sync_messages import Begun, Copied, FileCopy, Listing, Place, Portion, Wanted
 
 _ROWS_MAX: Final = 4096  # told of in one answer, and looked at for one that lists them all
 _PASSED_MAX: Final = 1 << 18  # looked at for another: some seconds
@@ -40,6 +42,29 @@ def answer(state: State, wanted: Wanted) -> Portion:
     if wanted.suspects:
         return _unchanged(state, wanted)
     return _names(state, wanted) if wanted.names else _inodes(state, wanted)
+
+
+def weigh(state: State, wanted: Wanted, copied: Copied) -> int:
+    """About how many bytes of files the other lacks, by indices. What is not looked at is taken to be like the rest."""
+    realms, since, earlier = _sent(state, wanted), _Since(state, replace(wanted, copied=LogIndex(0))), sorted(copied)
+    named_at = None if merging.has_merging(state) else cache(state.named_at)
+    lacking = looked_at = rows = 0
+    for _, raw in state.store.range(keys.inode(InodeNumber(0)), keys.inode(EVERY_INODE), _PASSED_MAX):
+        inode = records.INODE.decode(raw)
+        rows, looked_at = rows + 1, looked_at + inode.allocated
+        if inode.allocated and inode.links and inode.realm in realms:
+            moments = (moment for through, moment in earlier if inode.number <= through)
+            seen = next(moments, None) or since(realms[inode.realm])
+            if not seen:
+                lacking += inode.allocated
+            elif inode.changed > seen:
+                extents = [one for _, one in state.extents(inode.number, 0, FILE_BYTES_MAX, _PIECE_ROWS)]
+                new = sum(one.length for one in extents if _is_new(seen, named_at, one))
+                lacking += inode.allocated * new // max(1, sum(one.length for one in extents))
+                rows += len(extents)
+        if rows >= _PASSED_MAX:
+            return state.volume.used * lacking // looked_at if looked_at else state.volume.used * (not wanted.basis)
+    return lacking
 
 
 def laid(state: State, files: Iterable[FileData]) -> Laid:

@@ -23,7 +23,7 @@ from dwd.namespace.merkle import Span, Subtree
 from dwd.namespace.missing import Origin
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
-from dwd.namespace.sync_messages import Begun, Portion, Wanted
+from dwd.namespace.sync_messages import Begun, Copied, Portion, Wanted
 from dwd.wire.messages import Mutation
 
 FEED_ROWS_MAX: Final = 1024  # of one answer: it is cut there
@@ -67,6 +67,7 @@ class AskRegions(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """What the sending region knows of all, and wants to know of the other -> KnownRegions."""
 
     regions: tuple[PutRegion, ...]
+    coming: tuple[LogIndex, int] | None = None  # it takes a whole sync up to that index, and lacks about so many bytes
 
 
 class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
@@ -89,6 +90,7 @@ class AskSync(msgspec.Struct, frozen=True, array_like=True, tag=21):
     sync: int
     wanted: Wanted
     rate: int = 0
+    weigh: Copied | None = None  # it is to be said, too, how many bytes the whole sync has to bring beside these
 
 
 class FetchFiles(msgspec.Struct, frozen=True, array_like=True, tag=22):
@@ -266,6 +268,7 @@ class SyncAnswer(msgspec.Struct, frozen=True, array_like=True, tag=49):
     """What was asked for."""
 
     portion: Portion
+    weight: int = 0  # about so many, if that was asked
 
 
 class PackedReply(msgspec.Struct, frozen=True, array_like=True, tag=54):

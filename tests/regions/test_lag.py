@@ -1,11 +1,13 @@
 """A target for the lag, what is said when it is missed, and changes that wait for it."""
 
+import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.mount.volume import wait_until
+from dwd.model.limits import SEGMENT_BYTES_MAX
+from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site
 
 pytestmark = pytest.mark.mount
@@ -34,3 +36,26 @@ def test_a_bounded_lag(sites: Callable[[str], Site]) -> None:
     wait_until(
         lambda: any("over: " in line and "the target is" in line for line in home.log.splitlines()), "it is over", 60
     )
+
+
+def test_what_a_whole_sync_has_to_bring_is_lag(sites: Callable[[str], Site]) -> None:
+    """On both sides; it falls while the bytes cross a slow link, and is nothing at the end."""
+    home, away = sites("home"), sites("away")
+    size = 3 * SEGMENT_BYTES_MAX
+    durably(home.mount() / "large", os.urandom(size))
+    home.wire.rate = SEGMENT_BYTES_MAX // 2
+    away.enter(home)
+    seen: tuple[list[int], list[int]] = [], []
+
+    def is_even() -> bool:
+        rows = home.rows()["away"], away.rows()["home"]
+        for row, figures in zip(rows, seen, strict=True):
+            if (figures or row.lag_bytes) and figures[-1:] != [row.lag_bytes]:
+                figures.append(row.lag_bytes)
+        return {row.state for row in rows} == {"active"}
+
+    wait_until(is_even, "all has crossed", 60)
+    for figures in seen:
+        assert figures == sorted(figures, reverse=True)
+        assert (figures[:1], figures[-1:]) == ([size], [0])
+        assert len(figures) > 2

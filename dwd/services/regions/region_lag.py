@@ -177,7 +177,7 @@ class RegionLag:
             state=self._state(region, problem),
             here=False,
             lag_seconds=max(rpo_s, stale_s),
-            lag_bytes=max(theirs.bytes, size),
+            lag_bytes=max(self._bytes_lacking_there(region, theirs.bytes), size),
             lag_commands=max(theirs.commands, commands),
             addresses=region.addresses,
             problem=problem,
@@ -190,6 +190,16 @@ class RegionLag:
             loss=round(probes.loss, 2),
             one_way=bool(problem) and probes.is_one_way,
         )
+
+    def _bytes_lacking_there(self, region: RegionRecord, in_outbox: int) -> int:
+        """What it says that a whole sync has left, and what came behind that. Unheard, a new one lacks all."""
+        state, coming = self.regions.metadata.state, self.probes.get(region.id, Probes()).coming
+        if region.witness or outbox.reaches_back(state, region.acked):
+            return in_outbox
+        if coming is not None and coming[0] > region.acked:
+            return coming[1] + lacking(state, coming[0]).bytes
+        is_home = any(one.root and one.home == self.regions.me for one in region_rows.realms(state).values())
+        return state.volume.used if is_home and not region.acked else in_outbox
 
     def _with_progress(self, row: RegionRow) -> RegionRow:
         progress = self.replicating.progress.get(RegionId(row.id))

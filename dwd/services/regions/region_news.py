@@ -116,6 +116,7 @@ class RegionNews:
     async def answer(self, sender: RegionId, request: AskRegions) -> KnownRegions:
         """Another region tells, and asks."""
         self.probes[sender].called()
+        self.probes[sender].coming = request.coming or self.probes[sender].coming
         await self._learn(sender, request.regions)
         return KnownRegions(self._all())
 

@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 import attrs
 
-from dwd.geo.lagging import Arrivals, Staleness
+from dwd.geo.lagging import Arrivals, Load, Staleness
 from dwd.geo.pulling import Pull, bytes_of
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import LagTarget, RealmId, RegionId
@@ -58,6 +58,7 @@ class Progress:
     rest_s: float = 0.0  # behind the last of them
     uncompared: str = ""  # why the last attempt came to nothing
     pull: Pull | None = None  # the last
+    load: Load | None = None  # of the last whole sync that was weighed, until one has ended
     lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # as hold_up_word() wants it
     _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer
 
@@ -65,7 +66,7 @@ class Progress:
     def lacking(self) -> tuple[int, int]:
         """Commands and bytes that it has and we lack, as it said last."""
         sizes = [] if self.pull is None else list(map(bytes_of, self.pull.unlogged))
-        return len(sizes) + self._more[0], sum(sizes) + self._more[1]
+        return len(sizes) + self._more[0], sum(sizes) + self._more[1] if self.load is None else self.load.left
 
     def told(self, feed: Feed, now: float) -> None:
         """It has answered."""

@@ -10,6 +10,7 @@ while for a link that is cut. A comparison follows it (region_comparing.py).
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeAlias, TypeVar, assert_never
 
@@ -17,6 +18,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from dwd.geo.lagging import Load
 from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
@@ -24,17 +26,19 @@ from dwd.model.segment import Segment
 from dwd.namespace import cuts, merging, region_rows, strays
 from dwd.namespace.commands import FileData, StoreData, Transfer
 from dwd.namespace.sessions import WITH_CUTS, all_nodes_are
-from dwd.namespace.sync_messages import Wanted
+from dwd.namespace.sync_messages import Portion, Wanted
 from dwd.namespace.sync_receiving import AS_A_COPY, Answer, Differing, Fetch, Merge, Step, catch_up, opening
 from dwd.services.regions.region_descending import ask
 from dwd.services.regions.region_pulling import RegionPuller, Stored, Way
 from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.wire.region_messages import (
     AskFeed,
+    AskRegions,
     AskSync,
     BeginSync,
     Feed,
     FetchFiles,
+    KnownRegions,
     RegionReply,
     RegionRequest,
     SyncAnswer,
@@ -47,6 +51,7 @@ _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 60.0
 _AT_ONCE_MAX: Final = 8  # segments on their way; then the next step waits
 _AGAIN_S: Final = 1.0
+_TELL_S: Final = 1.0  # between two words of how much is left
 _REST_S_MAX: Final = 30.0  # between two that fail for what does not end by itself: each is a command at the home
 _SETTLING_S_MAX: Final = 8.0  # likewise for a cut: the home remembers all that comes between two
 _TRIES_MAX: Final = 300  # of bytes, while the other region cannot be reached; then the sync is broken off
@@ -83,6 +88,7 @@ class RegionSyncer:
         self._coming: dict[SegmentId, _Coming] = {}
         self._queue: deque[Transfer] = deque()  # to be logged, in this order
         self._unnamed: dict[SegmentId, Segment] = {}
+        self._load = Load(0)
 
     async def run(self) -> None:
         """Returns when it is done, or broken off."""
@@ -93,7 +99,7 @@ class RegionSyncer:
             await self._broken_off(first_failure(failures))
         else:
             self._progress.is_to_compare = self._progress.is_just_synced = True
-            self._progress.descents, self._progress.rest_s = 0, 0.0
+            self._progress.descents, self._progress.rest_s, self._progress.load = 0, 0.0, None
             _log.info("all of region %d is here: what it does from now on follows", region)
         finally:
             await self._remove_unnamed()
@@ -169,17 +175,19 @@ class RegionSyncer:
     async def _perform(self, steps: Generator[Step, Answer, None], begun: SyncBegun) -> None:
         answer: Answer = None
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._tell_what_is_left, begun.begun.upto)
             while True:
                 try:
                     step = steps.send(answer)
                 except StopIteration:
                     await self._log_all(0)
+                    nursery.cancel_scope.cancel()
                     return
                 answer = None
                 match step:
                     case Wanted():
                         await self._log_all(0)  # what is asked next depends on it
-                        answer = (await self._ask(AskSync(begun.sync, step, self._way.rate()), SyncAnswer)).portion
+                        answer = await self._portion(begun, step)
                     case Fetch():
                         answer = self._promise(step, begun.begun.moment, nursery)
                     case Merge():
@@ -189,6 +197,23 @@ class RegionSyncer:
                         await self._log_all(_AT_ONCE_MAX)
                     case _:
                         assert_never(step)
+
+    async def _portion(self, begun: SyncBegun, wanted: Wanted) -> Portion:
+        """With the first we hear how much there is to come."""
+        record = region_rows.find_region(self._metadata.state, self._way.region)
+        weigh = None if record is None or self._progress.load is self._load else record.copied
+        reply = await self._ask(AskSync(begun.sync, wanted, self._way.rate(), weigh), SyncAnswer)
+        if weigh is not None:
+            self._progress.load = self._load = Load(reply.weight)
+        return reply.portion
+
+    async def _tell_what_is_left(self, upto: LogIndex) -> None:
+        """The other region cannot know which of the bytes that it has sent are here."""
+        while True:
+            await trio.sleep(_TELL_S)
+            if self._load.estimated or self._load.asked:
+                with suppress(DwError):  # it is only for figures
+                    await self._ask(AskRegions((), (upto, self._load.left)), KnownRegions)
 
     async def _merge(self, upto: LogIndex) -> None:
         if self._cursor < upto:
@@ -211,6 +236,7 @@ class RegionSyncer:
         for number, offset, count in step.pieces:
             files.append(FileData(number, ((offset, count, length),)))
             length += count
+        self._load.asked += length
         coming = _Coming(self._metadata.new_segment_id())
         self._coming[coming.promised] = coming
         nursery.start_soon(self._fetch, coming, FetchFiles(tuple(files), length, moment=moment))
@@ -225,6 +251,7 @@ class RegionSyncer:
                 self._do_without_doubted_bytes()
             raise
         self._unnamed[stored.segment.id], coming.stored = stored.segment, stored
+        self._load.come += request.length
         coming.here.set()
 
     async def _patiently(self, fetch: Callable[[], Awaitable[_T]]) -> _T:

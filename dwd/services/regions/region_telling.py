@@ -22,7 +22,7 @@ from dwd.namespace.region_commands import AwaitSync
 from dwd.namespace.sessions import WITH_AWAITED_SYNCS, all_nodes_are
 from dwd.namespace.state import State
 from dwd.namespace.store import Store
-from dwd.namespace.sync_sending import Laid, answer, begin, laid
+from dwd.namespace.sync_sending import Laid, answer, begin, laid, weigh
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Beat, in_thread
@@ -102,7 +102,12 @@ class Telling:
 
     async def answer(self, region: RegionId, request: AskSync) -> SyncAnswer:
         """What changed since that region had it. Raises NothingToDo: there is no such sync (any more)."""
-        return SyncAnswer(await self._ask(region, request.sync, lambda sync, _: answer(sync.state, request.wanted)))
+
+        def question(sync: _Sync, _: Beat) -> SyncAnswer:
+            weight = 0 if request.weigh is None else weigh(sync.state, request.wanted, request.weigh)
+            return SyncAnswer(answer(sync.state, request.wanted), weight)
+
+        return await self._ask(region, request.sync, question)
 
     async def laid(self, region: RegionId, request: FetchFiles) -> Laid:
         """Where those bytes were, if they are asked for as of the snapshot that is open for that region."""

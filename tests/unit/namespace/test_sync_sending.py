@@ -1,11 +1,17 @@
-"""What a home answers in a whole sync fits in a message, whatever its files are like."""
+"""What a home answers in a whole sync fits in a message, whatever its files are like; and what it estimates."""
 
 import stat
 
+import pytest
 from msgspec.msgpack import encode
 
+from dwd.model.ids import EVERY_INODE, ROOT, LogIndex
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SYMLINK_BYTES_MAX
-from tests.unit.namespace.sites import enter, found, sync
+from dwd.model.region import ROOT_REALM
+from dwd.namespace import sync_sending
+from dwd.namespace.commands import Unlink
+from dwd.namespace.sync_messages import Copied, Wanted
+from tests.unit.namespace.sites import Site, enter, found, sync
 
 
 def test_long_symbolic_links_come_in_portions() -> None:
@@ -17,3 +23,26 @@ def test_long_symbolic_links_come_in_portions() -> None:
     assert sync(home, late, told=told)
     assert late.view() == home.view()
     assert max(len(encode(step)) for step in told) < PEER_BODY_BYTES_MAX // 2
+
+
+def _weight(home: Site, had: LogIndex | None = None, copied: Copied = ()) -> int:
+    basis = () if had is None else ((home.region, had),)
+    wanted = Wanted(home.region, (ROOT_REALM,), (), names=False, place=(ROOT, 0), until=EVERY_INODE, basis=basis)
+    return sync_sending.weigh(home.state, wanted, copied)
+
+
+def test_only_bytes_that_the_other_lacks_are_weighed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not holes, files without a name, what it had, or what an earlier sync has copied; the unseen is like the seen."""
+    home = found()
+    first, second, third = (home.make(name).number for name in (b"first", b"second", b"third"))
+    for number in (first, second, third):
+        home.write(number, 5000, b"x" * 1000)
+    had = home.state.index
+    home.write(second, 5000, b"y" * 10)
+    with monkeypatch.context() as patch:
+        patch.setattr(sync_sending, "_PASSED_MAX", 2)
+        assert _weight(home) == 3000
+    home.do(Unlink(ROOT, b"third"))
+    assert _weight(home) == 2000
+    assert _weight(home, had) == 10
+    assert _weight(home, copied=((first, had),)) == 1000
