@@ -35,6 +35,7 @@ from dwd.services.regions.region_forwarding import ChangesOfOthers, Forwarding
 from dwd.services.regions.region_lag import RegionLag
 from dwd.services.regions.region_levels import Levels
 from dwd.services.regions.region_news import RegionNews
+from dwd.services.regions.region_orphans import OrphansAbroad
 from dwd.services.regions.region_pacing import Pacing
 from dwd.services.regions.region_sessions import SessionsOfOthers
 from dwd.services.regions.region_telling import Telling
@@ -68,6 +69,7 @@ class Abroad:
     strong: StrongReads
     recent: RecentReads
     branches: BranchVerbs
+    orphans: OrphansAbroad
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -176,4 +178,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         StrongReads(metadata, peering.regions, levels),
         RecentReads(metadata, peering.regions, BootClock(), target.stale_reads_s),
         BranchVerbs(Branches(consensus.node_id, metadata, kept), peering.others.answer_of),
+        OrphansAbroad(metadata.state, peering.regions),
     )

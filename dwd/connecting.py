@@ -280,7 +280,7 @@ def connect(ground: Ground, state: State) -> Node:
         space=serving.space,
         mirroring=work.mirroring,
         leading=(
-            serving.reaper.run,
+            partial(abroad.orphans.run, serving.reaper),
             membership.run,
             serving.away.run,
             led.authority.run,

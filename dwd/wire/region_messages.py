@@ -152,6 +152,7 @@ class AskSessions(msgspec.Struct, frozen=True, array_like=True, tag=29):
     """Whose mounts changed something in the sending region: which are still there -> SessionsThere."""
 
     sessions: tuple[SessionId, ...]
+    orphans: tuple[InodeNumber, ...] = ()  # of the sending region: which of them may such mounts still write to
 
 
 class AskDigests(msgspec.Struct, frozen=True, array_like=True, tag=30):
@@ -282,6 +283,8 @@ class SessionsThere(msgspec.Struct, frozen=True, array_like=True, tag=55):
     """Those of them that are."""
 
     sessions: tuple[SessionId, ...]
+    held: tuple[InodeNumber, ...] = ()  # of the orphans: those that are orphans there, too, and not reaped
+    named: tuple[InodeNumber, ...] = ()  # those that have a name there still
 
 
 class RealmDigests(msgspec.Struct, frozen=True, array_like=True, tag=56):

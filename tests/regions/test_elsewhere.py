@@ -134,3 +134,25 @@ def test_reading_elsewhere_is_no_failure(two: tuple[Site, Site]) -> None:
     wait_until_same(here, there)
     away.unmount()
     assert "failed" not in (away.data / "dwfs.log").read_text()
+
+
+def test_a_file_without_a_name_is_written_to_elsewhere(two: tuple[Site, Site]) -> None:
+    """As tempfile, SQLite and sort do. The home keeps it while it is open in the other region, and no longer."""
+    home, away = two
+    home.ask("geo writes", "/", "forward")
+    wait_until(lambda: away.ask("geo ls")["realms"][0]["forwards"], "known")
+    there, content = away.mount(), os.urandom(300_000)
+    with (there / "held").open("w+b", 0) as file:
+        (there / "held").unlink()
+        (there / "not held").touch()
+        (there / "not held").unlink()
+        wait_until(lambda: home.values()["orphans.reaped"], "the home has had time to reap")
+        file.write(content)
+        os.fsync(file.fileno())
+        os.fchmod(file.fileno(), 0o600)
+        os.setxattr(file.fileno(), "user.a", b"b")
+        file.truncate(200_000)
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        assert os.pread(file.fileno(), len(content), 0) == content[:200_000]
+        assert os.fstat(file.fileno()).st_nlink == 0
+    wait_until(lambda: not any(site.values()["orphans.waiting"] for site in two), "both have reaped it")

@@ -28,6 +28,10 @@ def holding_nodes(state: State) -> set[NodeId]:
     return {record.node or FIRST_NODE for _, record in state.sessions() if not record.daemon}
 
 
+def _nobody_keeps(_: InodeNumber) -> bool:
+    return False
+
+
 class Reaper:
     """One task."""
 
@@ -39,6 +43,7 @@ class Reaper:
         self._let_go: dict[InodeNumber, set[NodeId]] = {}  # of those that wait for other nodes
         self._free: deque[InodeNumber] = deque()
         self._wake = trio.Event()
+        self._keeps: Callable[[InodeNumber], bool] = _nobody_keeps
         self.reaped = 0
 
     def let_go(self, node: NodeId, numbers: Iterable[InodeNumber]) -> None:
@@ -55,7 +60,13 @@ class Reaper:
 
     def _release(self, number: InodeNumber) -> None:
         del self._let_go[number]
-        self._free.append(number)
+        if not self._keeps(number):
+            self._free.append(number)
+
+    def free(self, numbers: Iterable[InodeNumber]) -> None:
+        """These were kept, and are so no longer."""
+        self._free.extend(numbers)
+        self._wake.set()
 
     def look(self) -> None:
         """Sessions may have been closed: what waited for their nodes only is free."""
@@ -66,8 +77,12 @@ class Reaper:
     def __len__(self) -> int:
         return len(self._let_go) + len(self._free)
 
-    async def run(self) -> None:
-        """Reap what nobody holds, a batch at a time. Begun anew, it knows nothing."""
+    async def run(self, keeps: Callable[[InodeNumber], bool] = _nobody_keeps) -> None:
+        """Reap what nobody holds, a batch at a time. Begun anew, it knows nothing.
+
+        `keeps`: whether one that no node holds has to wait for free().
+        """
+        self._keeps = keeps
         self._let_go.clear()
         self._free.clear()
         while True:

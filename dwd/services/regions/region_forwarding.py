@@ -8,13 +8,16 @@ own state: whoever asked for it reads what he wrote.
 import errno
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import filterfalse
 from typing import Final
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.model.errors import BadRequest, Unreachable
 from dwd.model.ids import LogIndex, SessionId
+from dwd.model.inode import Inode
 from dwd.model.region import RegionId
 from dwd.namespace import outbox, region_rows
 from dwd.namespace.commands import (
@@ -23,6 +26,7 @@ from dwd.namespace.commands import (
     Link,
     MakeNode,
     Replicate,
+    SetAttributes,
     Shippable,
     StoreData,
     TakeNumbers,
@@ -121,10 +125,21 @@ class Forwarding:
         """With the inodes as our own state has them. Raises Unreachable: what was to have a name is not here."""
         if isinstance(outcome, Refused):
             return outcome
+        if isinstance(operation, StoreData):  # the mount takes those for gone that are not named
+            outcome = replace(outcome, inodes=tuple(filterfalse(self._was_passed_by, outcome.inodes)))
+        elif isinstance(operation, SetAttributes) and any(map(self._was_passed_by, outcome.inodes)):
+            return Refused(errno.ESTALE)
         found = [self._metadata.state.find_inode(inode.number) for inode in outcome.inodes]
         if isinstance(operation, MakeNode | Link) and None in found:  # else its directory would be taken for it
             raise Unreachable("it was made, and is gone: somebody removed it, or another region has become its home")
         return Done(tuple(inode for inode in found if inode is not None), (), outcome.value)
+
+    def _was_passed_by(self, there: Inode) -> bool:
+        """Whether that change of a file without a name lay before a whole sync, which brings nothing of such files."""
+        state = self._metadata.state
+        realm = None if there.links else region_rows.realms(state).get(there.realm)
+        home = None if realm is None else region_rows.find_region(state, realm.home)
+        return home is not None and bool(home.marks) and there.changed <= home.marks[0][0]
 
 
 @attrs.frozen

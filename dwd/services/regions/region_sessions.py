@@ -38,9 +38,15 @@ class SessionsOfOthers:
             await self.metadata.perform(OpenSession(session, _label(region), _NOBODYS, daemon=True))
 
     async def answer(self, request: AskSessions) -> SessionsThere:
-        """Which of these are of mounts that are here."""
+        """Which of these are of mounts that are here, and which of the orphans are (region_orphans.py)."""
         await self.metadata.refresh()
-        return SessionsThere(tuple(one for one in request.sessions if find_session(self.metadata.state, one)))
+        state = self.metadata.state
+        inodes = [one for one in map(state.find_inode, request.orphans[:_ASKED_MAX]) if one is not None]
+        return SessionsThere(
+            tuple(one for one in request.sessions if find_session(state, one)),
+            held=tuple(one.number for one in inodes if not one.links),
+            named=tuple(one.number for one in inodes if one.links),
+        )
 
     async def end_gone(self, region: RegionId) -> None:
         """Ask a region for its mounts, and end the sessions of others. Raises DwError: they stay."""

@@ -265,11 +265,11 @@ def test_what_was_said_before_there_were_cuts() -> None:
 
 
 def test_what_was_said_before_a_sync_was_weighed() -> None:
-    """It is understood: nothing is estimated."""
+    """It is understood: nothing is estimated, and no orphan is held."""
     before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8.7, 8.8))
     old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
-    assert wire.decode_peer_reply(old.pop("SyncAnswer")) in REPLIES
-    assert old.keys() == {"AskRegions", "AskSync"}
+    assert all(wire.decode_peer_reply(old.pop(name)) in REPLIES for name in ("SyncAnswer", "SessionsThere"))
+    assert old.keys() == {"AskRegions", "AskSync", "AskSessions"}
     assert all(wire.decode_peer_request(raw) in REQUESTS for raw in old.values())
 
 

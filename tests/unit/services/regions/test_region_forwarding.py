@@ -1,5 +1,7 @@
-"""A change that was sent to a home which is replaced before it has come back."""
+"""A change that was sent to its home, and does not come back as it was made."""
 
+import errno
+from collections.abc import Callable
 from typing import cast
 
 import pytest
@@ -9,14 +11,15 @@ from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber, SessionId
 from dwd.model.region import ROOT_REALM, RegionId
 from dwd.namespace import region_rows
-from dwd.namespace.commands import MakeNode
+from dwd.namespace.commands import FileData, MakeNode, SetAttributes, StoreData, Unlink
+from dwd.namespace.outcomes import Done, Refused
 from dwd.namespace.realms import shown
 from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.region_forwarding import Forwarding
-from dwd.wire.messages import Mutate
-from dwd.wire.region_messages import ChangedThere, ChangeThere
-from tests.unit.namespace.sites import enter, found, ship, sync
+from dwd.wire.messages import Mutate, Store
+from dwd.wire.region_messages import ChangedThere, ChangeThere, StoreThere
+from tests.unit.namespace.sites import Site, enter, found, ship, sync
 from tests.unit.namespace.volume import DIRECTORY
 from tests.unit.services.stand_ins import DirectMetadata
 
@@ -38,3 +41,30 @@ async def test_what_was_made_and_is_not_here_is_not_answered_with_its_directory(
     request = Mutate(RequestNumber(1), RequestNumber(0), MakeNode(ROOT, b"d", InodeNumber(0), DIRECTORY, 0, 0))
     with pytest.raises(Unreachable, match="is gone"):
         await forwarding.change(SessionId(b"s" * 16), request)
+
+
+@pytest.mark.parametrize("bring", [ship, sync])
+async def test_a_whole_sync_does_not_bring_changes_of_a_file_without_a_name(
+    bring: Callable[[Site, Site], object],
+) -> None:
+    """Who made them must not read the old bytes as if all were well."""
+    one = found()
+    two, number = enter("two", [one]), one.make(b"file").number
+    sync(one, two)
+    one.do(Unlink(ROOT, b"file"))
+    ship(one, two)
+
+    class Calls:
+        async def ask(self, _: RegionId, request: ChangeThere | StoreThere, __: float) -> tuple[ChangedThere, bytes]:
+            """It is done there, and brought here."""
+            done = one.do(request.operation if isinstance(request, ChangeThere) else StoreData(None, request.files))
+            bring(one, two)
+            return ChangedThere(done, done.inodes[0].changed), b""
+
+    forwarding = Forwarding(cast("Metadata", DirectMetadata(two)), cast("RegionCalls", Calls()))
+    session, numbers = SessionId(b"s" * 16), (RequestNumber(1), RequestNumber(0))
+    store = Store(*numbers, (FileData(number, (), ((0, b"new"),)),), durable=True)
+    stored = await forwarding.store(session, store, b"")
+    assert stored == Done((two.inode(number),) if bring is ship else ())
+    cut = await forwarding.change(session, Mutate(*numbers, SetAttributes(number, size=1)))
+    assert cut == (Done((two.inode(number),)) if bring is ship else Refused(errno.ESTALE))
