@@ -68,6 +68,7 @@ class Probes:
     is_one_way: bool = False  # it has reached us between our last two tries to reach it, both in vain
     is_shut_out: bool = False  # it has said that it does not know us, and has answered nothing since
     coming: tuple[LogIndex, int] | None = None  # what it said last of a whole sync that it takes, as in AskRegions
+    used: int | None = None  # bytes of files that it had at its last answer
     _has_called: bool = False  # since the last
     _took: deque[float | None] = attrs.field(factory=lambda: deque(maxlen=_PROBES_MAX))
 

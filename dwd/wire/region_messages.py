@@ -230,6 +230,7 @@ class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
     """All regions, as the answering one knows them."""
 
     regions: tuple[PutRegion, ...]
+    used: int | None = None  # bytes of files that it has; None: it is older
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):

@@ -192,14 +192,17 @@ class RegionLag:
         )
 
     def _bytes_lacking_there(self, region: RegionRecord, in_outbox: int) -> int:
-        """What it says that a whole sync has left, and what came behind that. Unheard, a new one lacks all."""
-        state, coming = self.regions.metadata.state, self.probes.get(region.id, Probes()).coming
+        """What it says that a whole sync has left, and what came behind that; else how many fewer it has than we."""
+        state, probes = self.regions.metadata.state, self.probes.get(region.id, Probes())
         if region.witness or outbox.reaches_back(state, region.acked):
             return in_outbox
-        if coming is not None and coming[0] > region.acked:
+        if (coming := probes.coming) is not None and coming[0] > region.acked:
             return coming[1] + lacking(state, coming[0]).bytes
         is_home = any(one.root and one.home == self.regions.me for one in region_rows.realms(state).values())
-        return state.volume.used if is_home and not region.acked else in_outbox
+        if not is_home or (region.acked and probes.used is None):
+            return in_outbox
+        fewer = max(0, state.volume.used - (probes.used or 0))
+        return max(fewer, in_outbox) if region.acked else fewer
 
     def _with_progress(self, row: RegionRow) -> RegionRow:
         progress = self.replicating.progress.get(RegionId(row.id))

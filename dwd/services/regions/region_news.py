@@ -94,6 +94,7 @@ class RegionNews:
             reply = await self._probe(region)
             if not isinstance(reply, KnownRegions):
                 raise BadRequest(f"region {region} answers {type(reply).__name__}")
+            self.probes[region].used = reply.used
             self._known_of_us[region] = next(
                 (one.authority for one in reply.regions if one.id == self._regions.me), b""
             )
@@ -118,7 +119,7 @@ class RegionNews:
         self.probes[sender].called()
         self.probes[sender].coming = request.coming or self.probes[sender].coming
         await self._learn(sender, request.regions)
-        return KnownRegions(self._all())
+        return KnownRegions(self._all(), self._regions.metadata.state.volume.used)
 
     def unaware(self) -> Sequence[str]:
         """The regions that do not know all authorities that count here: they are told at once."""

@@ -268,7 +268,9 @@ def test_what_was_said_before_a_sync_was_weighed() -> None:
     """It is understood: nothing is estimated, and no orphan is held."""
     before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8.7, 8.8))
     old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
-    assert all(wire.decode_peer_reply(old.pop(name)) in REPLIES for name in ("SyncAnswer", "SessionsThere"))
+    assert all(
+        wire.decode_peer_reply(old.pop(name)) in REPLIES for name in ("SyncAnswer", "SessionsThere", "KnownRegions")
+    )
     assert old.keys() == {"AskRegions", "AskSync", "AskSessions"}
     assert all(wire.decode_peer_request(raw) in REQUESTS for raw in old.values())
 

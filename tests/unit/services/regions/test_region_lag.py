@@ -25,7 +25,7 @@ from dwd.services.regions.region_progress import Progress
 from dwd.services.regions.regions import Regions
 from dwd.services.regions.replicating import Replicating
 from dwd.wire import health
-from dwd.wire.region_messages import KnownRegions
+from dwd.wire.region_messages import AskRegions, KnownRegions
 from tests.unit.namespace.merging_sites import Site, copy_rows, make, sites
 from tests.unit.namespace.sites import copy_of, cursor, enter, found, ship, sync
 from tests.unit.services.regions.groups import THREE, TWO, group, nothing, regions_of
@@ -228,3 +228,25 @@ async def test_a_region_lags_until_its_whole_sync_has_ended(autojump_clock: Mock
     assert sync(one, two)
     one.do(Acked(two.region, cursor(two, one)))
     assert shown_lag() == [("active", 0, 0, 0)] * 2
+
+
+async def test_the_home_estimates_what_a_whole_sync_has_left(autojump_clock: MockClock) -> None:
+    """By the other's word; a leader that does not get it goes by what the other has, of which any node there tells."""
+    one = found()
+    for name in (b"first", b"second"):
+        one.write(one.make(name).number, 0, b"x" * 1000)
+    two = enter("two", [one])
+
+    async def ask(*_: object) -> tuple[KnownRegions, bytes]:
+        return KnownRegions((), used=500), b""
+
+    news = RegionNews(regions_of(one), cast("RegionCalls", SimpleNamespace(ask=ask)), nothing, lambda _: nothing())
+    idle = cast("Replicating", SimpleNamespace(progress={}))
+    lag = RegionLag(regions_of(one), idle, TrioClock(), lambda: True, tuple, news.probes, LagTarget())
+    assert lag.report("two").regions[0].lag_bytes == 2000
+    with trio.move_on_after(1):
+        await news.run()
+    assert lag.report("two").regions[0].lag_bytes == 1500
+    assert (await news.answer(two.region, AskRegions((), (one.state.index, 700)))).used == 2000
+    one.write(one.make(b"third").number, 0, b"x" * 10)
+    assert lag.report("two").regions[0].lag_bytes == 710
