@@ -174,7 +174,8 @@ class PeerSide:
         return self._credentials.authority
 
     def regions_changed(self) -> None:
-        """Whose authorities count on connections of other regions."""
+        """Whose authorities count on connections of other regions, and who is dialled."""
+        self._region_links.end_those_to_removed()
         others = [one for one in region_rows.regions(self._ours.state) if one.is_present and one.authority]
         self._credentials.trust_regions({one.volume: one.authority for one in others if _can_be_read(one)})
         if self._gateway is not None:

@@ -117,6 +117,13 @@ class RegionLinks:
             self._begun.set()
             await trio.sleep_forever()
 
+    def end_those_to_removed(self) -> None:
+        """A line dials for ever, and another region may come to have that address."""
+        for region in list(self._links):
+            record = self._find(region)
+            if record is None or not record.is_present:
+                self._links.pop(region).scope.cancel()
+
     async def ask(self, region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
         """Ask and wait; the reply and its payload.
 

@@ -151,3 +151,15 @@ def test_a_link_that_is_cut_one_way_is_shown(two: tuple[Site, Site]) -> None:
         site.ask("region resume", other)
     wait_until(lambda: away.rows()["home"].one_way, "it is seen to be one way", 60)
     assert not home.rows()["away"].one_way
+
+
+def test_a_removed_region_is_not_dialled(two: tuple[Site, Site]) -> None:
+    """Whoever had its address next was called every two seconds, and logged that its certificate was not accepted."""
+    home, away = two
+    wait_until(lambda: home.rows()["away"].round_trip_ms, "there is a link", 60)
+    home.ask("region remove", "away", "--force", "--yes")
+    away.wire.sever()
+    away.wire.mend()
+    before = away.wire.bytes
+    time.sleep(1.0)  # a line that breaks is dialled again within a tenth of that
+    assert away.wire.bytes == before
