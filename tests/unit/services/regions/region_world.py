@@ -42,6 +42,7 @@ from dwd.wire.peer_messages import PeerDone, PeerReply
 from dwd.wire.region_messages import (
     AskFeed,
     AskLeaves,
+    AskRegions,
     AskVote,
     AskWord,
     BeginSync,
@@ -49,6 +50,7 @@ from dwd.wire.region_messages import (
     ConfirmRead,
     FetchFiles,
     FetchSegment,
+    KnownRegions,
     Leaves,
     RegionRequest,
     SyncBegun,
@@ -261,6 +263,8 @@ class Calls:
                 return await settings_of(other.site, other.calls).close(self.sender, request), b""
             case BeginSync():
                 return SyncBegun(1, sync_sending.begin(other.site.state)), b""
+            case AskRegions():
+                return KnownRegions(()), b""
             case AskVote():
                 return await other.fail_over.vote(self.sender, request), b""
             case _:

@@ -37,11 +37,13 @@ from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import (
     AskDigests,
     AskLeaves,
+    AskRegions,
     AskSubtrees,
     AskSync,
     BeginComparing,
     BeginSync,
     FetchFiles,
+    KnownRegions,
     RegionRequest,
 )
 from tests.unit.namespace import divergence, merging_sites
@@ -123,6 +125,8 @@ class Pair:
                 return await self.telling.subtrees(sender, request)
             case AskLeaves():
                 return await self.service(self.home).leaves(request)
+            case AskRegions():
+                return KnownRegions(())
             case BeginSync():
                 return await self.telling.begin(sender, request)
             case _:
