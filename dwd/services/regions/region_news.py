@@ -119,7 +119,8 @@ class RegionNews:
         self.probes[sender].called()
         self.probes[sender].coming = request.coming or self.probes[sender].coming
         await self._learn(sender, request.regions)
-        return KnownRegions(self._all(), self._regions.metadata.state.volume.used)
+        regions = () if request.coming else self._all()  # that is said each second, and these have certificates
+        return KnownRegions(regions, self._regions.metadata.state.volume.used)
 
     def unaware(self) -> Sequence[str]:
         """The regions that do not know all authorities that count here: they are told at once."""

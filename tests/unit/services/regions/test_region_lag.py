@@ -247,6 +247,6 @@ async def test_the_home_estimates_what_a_whole_sync_has_left(autojump_clock: Moc
     with trio.move_on_after(1):
         await news.run()
     assert lag.report("two").regions[0].lag_bytes == 1500
-    assert (await news.answer(two.region, AskRegions((), (one.state.index, 700)))).used == 2000
+    assert await news.answer(two.region, AskRegions((), (one.state.index, 700))) == KnownRegions((), used=2000)
     one.write(one.make(b"third").number, 0, b"x" * 10)
     assert lag.report("two").regions[0].lag_bytes == 710
