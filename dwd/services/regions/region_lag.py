@@ -177,7 +177,7 @@ class RegionLag:
             state=self._state(region, problem),
             here=False,
             lag_seconds=max(rpo_s, stale_s),
-            lag_bytes=max(theirs.bytes, size),
+            lag_bytes=max(self._bytes_lacking_there(region, theirs.bytes), size),
             lag_commands=max(theirs.commands, commands),
             addresses=region.addresses,
             problem=problem,
@@ -190,6 +190,19 @@ class RegionLag:
             loss=round(probes.loss, 2),
             one_way=bool(problem) and probes.is_one_way,
         )
+
+    def _bytes_lacking_there(self, region: RegionRecord, in_outbox: int) -> int:
+        """What it says that a whole sync has left, and what came behind that; else how many fewer it has than we."""
+        state, probes = self.regions.metadata.state, self.probes.get(region.id, Probes())
+        if region.witness or outbox.reaches_back(state, region.acked):
+            return in_outbox
+        if (coming := probes.coming) is not None and coming[0] > region.acked:
+            return coming[1] + lacking(state, coming[0]).bytes
+        is_home = any(one.root and one.home == self.regions.me for one in region_rows.realms(state).values())
+        if not is_home or (region.acked and probes.used is None):
+            return in_outbox
+        fewer = max(0, state.volume.used - (probes.used or 0))
+        return max(fewer, in_outbox) if region.acked else fewer
 
     def _with_progress(self, row: RegionRow) -> RegionRow:
         progress = self.replicating.progress.get(RegionId(row.id))

@@ -94,6 +94,7 @@ class RegionNews:
             reply = await self._probe(region)
             if not isinstance(reply, KnownRegions):
                 raise BadRequest(f"region {region} answers {type(reply).__name__}")
+            self.probes[region].used = reply.used
             self._known_of_us[region] = next(
                 (one.authority for one in reply.regions if one.id == self._regions.me), b""
             )
@@ -116,8 +117,10 @@ class RegionNews:
     async def answer(self, sender: RegionId, request: AskRegions) -> KnownRegions:
         """Another region tells, and asks."""
         self.probes[sender].called()
+        self.probes[sender].coming = request.coming or self.probes[sender].coming
         await self._learn(sender, request.regions)
-        return KnownRegions(self._all())
+        regions = () if request.coming else self._all()  # that is said each second, and these have certificates
+        return KnownRegions(regions, self._regions.metadata.state.volume.used)
 
     def unaware(self) -> Sequence[str]:
         """The regions that do not know all authorities that count here: they are told at once."""
