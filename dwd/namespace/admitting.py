@@ -2,7 +2,8 @@
 
 Rules: a change does not say its realm, and its region may have taken for active-active what is not: it was a home that
 has been replaced, or had that one's word. And a write may be to files of both kinds of realm. So each inode is judged
-by the realm that it has here. What is not admitted is a stray where it was made, or is here already.
+by the realm that it has here. What is not admitted is a stray where it was made, is here already, or
+comes with a copy that is put off.
 """
 
 from collections.abc import Iterable
@@ -70,7 +71,7 @@ class Admission:
         if not realm.root:
             return False
         if realm.merges:
-            return index > self._had.get(realm.id, 0)
+            return index > self._had.get(realm.id, 0) and not region_rows.is_copied(self._state, realm)
         if realm.home != self._origin.id:
             # Under its first home it may have been active-active for a time of which a whole sync has told us nothing.
             return not any(one.former for one in (realm, *taking_over.outwards(self._state, realm)))

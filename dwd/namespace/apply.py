@@ -194,6 +194,8 @@ def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901
             return awaited_segments.await_sync(state, operation)
         case region_commands.CopyAnew():
             return cuts.copy_anew(state, operation)
+        case region_commands.PutOffCopy():
+            return cuts.put_off(state, operation)
         case region_commands.Uncover():
             return uncovering.uncover(state, operation)
         case _:

@@ -5,6 +5,9 @@ The home takes back, in a snapshot, all that is not settled and both sides of a 
 is the *cut*. The changes behind it come from the outboxes of their regions. Who copies *pledges* that it has seen all
 that the home had, so that things get settled, and makes no change until that is true. A copy moves no cursor back,
 and none beyond what another realm needs.
+
+Who copies merges nothing, so its own realms get no further, nor do the cuts that it gives. Therefore homes take turns:
+while another region is before it, a home *puts its copy off*, merges all else, and passes by what the copy will bring.
 """
 
 import errno
@@ -34,11 +37,12 @@ from dwd.namespace import (
 from dwd.namespace.commands import Transfer
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
-from dwd.namespace.region_commands import Confirm, CopyAnew, Cut
+from dwd.namespace.region_commands import Confirm, CopyAnew, Cut, PutOffCopy
 from dwd.namespace.state import State
 from dwd.namespace.store_layered import LayeredStore
 
 REMEMBERED_MAX: Final = 32_768  # wait: changes that are looked at for one cut, in memory and within some seconds
+_FIRST_TURN: Final = 1
 
 
 # ---- the home ----
@@ -79,7 +83,7 @@ def _place(state: State, asker: RegionId, changes: Sequence[_Remembered]) -> int
     Not more than are settled but for who asks; and all that were final when the last ones were forgotten, for they
     may have been taken by surprise by those.
     """
-    said = (merge_rows.heard(state, one.id).stamp for one in _others(state))
+    said = (merge_rows.heard(state, one.id).stamp for one in others(state))
     final = min((stamp for stamp in said if stamp.index), default=None)  # who has said nothing has just joined
     least = sum(final is None or one.stamp <= final for one in changes)
     count = len(merging.settled(state, REMEMBERED_MAX, asker))
@@ -114,7 +118,7 @@ def _joined(vectors: Iterable[dict[RegionId, LogIndex]]) -> dict[RegionId, LogIn
 def _is_ahead_of_cursors(state: State) -> bool:
     """Whether a realm of ours is a copy itself, and has more than the cursors say."""
     ours = _merging_of(state, state.volume.region)
-    return any(realm in ours and index > one.applied for one in _others(state) for realm, index in one.merged)
+    return any(realm in ours and index > one.applied for one in others(state) for realm, index in one.merged)
 
 
 def _changed(state: State, rows: Iterable[bytes]) -> Iterable[LogIndex]:
@@ -129,16 +133,56 @@ def _changed(state: State, rows: Iterable[bytes]) -> Iterable[LogIndex]:
 
 def copy_anew(state: State, op: CopyAnew) -> Done:
     """Raises NamespaceRefusal(ENOENT): that is no other region which is the home of an active-active realm."""
-    if op.region not in {one.id for one in _others(state)} or not _merging_of(state, op.region):
+    if op.region not in {one.id for one in others(state)} or not _merging_of(state, op.region):
         raise NamespaceRefusal(errno.ENOENT)
     taking_over.copy_all(state, op.region)
     return Done()
 
 
-def lacks_ours(state: State, home: RegionId) -> bool:
-    """Whether a home has still to fetch what our users did in its realms: till then its rows must not replace ours."""
-    known, its = region_rows.find_region(state, home), _merging_of(state, home)
-    rows = outbox.shipped(state, LogIndex(0) if known is None else known.acked, 0, 1 << 62)
+def turn(state: State) -> int:
+    """Of regions that have to copy, those with the lowest do, and the others merge on for them. 0: we have not.
+
+    First are all that are the home of no such realm: nobody needs more of them than pledges, and one that has just
+    joined has no changes to go on from.
+    """
+    if not merging.copied_from(state) or region_rows.is_witness(state):
+        return 0
+    is_home = any(region_rows.realms(state)[one].root for one in _merging_of(state, state.volume.region))
+    return _FIRST_TURN + (state.volume.region if is_home else 0)
+
+
+def says_word(state: State) -> bool:
+    """Whether we are to Confirm for a region that waits for a cut, though nothing has changed; who copies pledges.
+
+    Its home may have passed our last word by in a copy of its own. And it may have a cursor beyond our last row, of a
+    whole sync that has not ended, where no feed takes its home.
+    """
+    return merging.has_merging(state) and not (merging.copied_from(state) or region_rows.is_witness(state))
+
+
+def is_behind(state: State, turns: Iterable[int]) -> bool:
+    """Whether one of these turns is before ours."""
+    return any(0 < one < turn(state) for one in turns)
+
+
+def put_off(state: State, op: PutOffCopy) -> Done:
+    """Raises NamespaceRefusal(ENOENT): that is no other region with data."""
+    if op.region not in {one.id for one in others(state)}:
+        raise NamespaceRefusal(errno.ENOENT)
+    if op.is_put_off:
+        state.put(keys.put_off(op.region), merge_rows.PUT_OFF.encode(merge_rows.PutOffRecord(state.index)))
+    else:
+        state.delete(keys.put_off(op.region))
+    return Done()
+
+
+def lacks_ours(state: State, opening: Transfer) -> bool:
+    """Whether a home has still to fetch what our users did in its realms: till then its rows must not replace ours.
+
+    Its snapshot says so, for one that has to copy from us acknowledges nothing.
+    """
+    its = _merging_of(state, opening.region)
+    rows = outbox.shipped(state, dict(opening.seen).get(state.volume.region, LogIndex(0)), 0, 1 << 62)
     changes = (row for _, row in rows if row.meant is not None and not isinstance(row.operation, Confirm))
     touched = ((row.realm, *(region_rows.realm_of(state, n) for n in realms.touched(row.operation))) for row in changes)
     return not all(map(its.isdisjoint, touched))
@@ -160,7 +204,7 @@ def is_enough(state: State, opening: Transfer) -> bool:
     if any(region == state.volume.region or region in gone for region, _ in opening.cut.unsettled):
         return False
     upto = dict(_settled(opening))
-    return all(upto.get(one.id, 0) >= _had(state, one) for one in _others(state))
+    return all(upto.get(one.id, 0) >= _had(state, one) for one in others(state))
 
 
 def _had(state: State, region: RegionRecord) -> LogIndex:
@@ -172,7 +216,7 @@ def _had(state: State, region: RegionRecord) -> LogIndex:
 def to_ask(state: State, opening: Transfer) -> Seen:
     """Who has to say that its outbox is whole behind an index: before a region knew of us, it kept nothing for us."""
     upto = dict(_settled(opening))
-    return tuple((one.id, upto.get(one.id, LogIndex(0))) for one in _others(state) if not one.applied)
+    return tuple((one.id, upto.get(one.id, LogIndex(0))) for one in others(state) if not one.applied)
 
 
 def _told(op: Transfer) -> Seen:
@@ -190,6 +234,8 @@ def check(state: State, op: Transfer) -> None:
 
     ETIME: our next change would have to be stamped far ahead of our clock.
     """
+    if op.through and op.region in merging.copied_from(state) - merging.held_up_by(state):
+        raise NamespaceRefusal(errno.ESTALE, "the copy is put off: changes have been passed by that it may lack")
     if op.cut is None:
         return
     told = dict(_told(op))
@@ -252,7 +298,8 @@ def _cursor(state: State, region: RegionRecord, copied: set[RealmId]) -> LogInde
     return max(region.applied, min((merged.get(one, LogIndex(0)) for one in every), default=LogIndex(0)))
 
 
-def _others(state: State) -> list[RegionRecord]:
+def others(state: State) -> list[RegionRecord]:
+    """The regions whose words a cut needs."""
     return [one for one in region_rows.regions(state) if one.has_data and one.id != state.volume.region]
 
 

@@ -178,6 +178,11 @@ def region(number: RegionId) -> bytes:
     return _number(b"R", number)
 
 
+def put_off(number: RegionId) -> bytes:
+    """Table p: the homes whose copies are put off."""
+    return _number(b"p", number)
+
+
 def sync(number: RegionId) -> bytes:
     """Table y: when each region began its last whole sync of ours."""
     return _number(b"y", number)

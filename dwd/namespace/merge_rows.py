@@ -2,7 +2,7 @@
 
 L: changes that are not settled yet, in their total order. W: which inodes they touched. n: the names of each inode.
 a: directories that became one with another. h: what each region has said last. x: conflicts.
-m: since when changes share directories.
+m: since when changes share directories. p: copies that are put off.
 """
 
 from collections.abc import Iterator
@@ -100,12 +100,19 @@ class SharingRecord(msgspec.Struct, frozen=True, array_like=True):
     changed: LogIndex
 
 
+class PutOffRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table p: no row of that home's active-active realms is put now, and changes of them are passed by."""
+
+    changed: LogIndex
+
+
 CHANGE = records.Format(ChangeRecord)
 TOUCH = records.Format(TouchRecord)
 HEARD = records.Format(HeardRecord)
 CONFLICT = records.Format(ConflictRecord)
 LOST = records.Format(LostRecord)
 SHARING = records.Format(SharingRecord)
+PUT_OFF = records.Format(PutOffRecord)
 
 
 def is_by_name(state: State) -> bool:
@@ -116,6 +123,11 @@ def is_by_name(state: State) -> bool:
 def begin_by_name(state: State) -> None:
     """From now on they do; what is remembered of earlier ones stays true."""
     state.put(keys.BY_NAME, SHARING.encode(SharingRecord(state.index)))
+
+
+def is_put_off(state: State, home: RegionId) -> bool:
+    """Whether a copy from it, if one is due, holds no changes up."""
+    return state.store.get(keys.put_off(home)) is not None
 
 
 def change_at(state: State, stamp: Stamp) -> ChangeRecord:

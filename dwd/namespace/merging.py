@@ -82,8 +82,13 @@ def as_it_is_called(state: State, operation: Shippable) -> Shippable:
 
 
 def copied_from(state: State) -> set[RegionId]:
-    """The homes from which rows of such realms are to come by a whole sync: until then no change finds its place."""
+    """The homes from which rows of such realms are to come by a whole sync."""
     return {one.home for one in region_rows.realms(state).values() if one.merges and region_rows.is_copied(state, one)}
+
+
+def held_up_by(state: State) -> set[RegionId]:
+    """Those of them for which all changes wait: one that was passed by meanwhile might be in no cut."""
+    return {home for home in copied_from(state) if not merge_rows.is_put_off(state, home)}
 
 
 def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
@@ -94,7 +99,9 @@ def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
     lacking = {region for region, index in entry.seen if have.get(region, 0) < index}
     if lacking and isinstance(entry.operation, Confirm) and all_apply_as(state, WITH_CUTS):
         lacking.clear()  # it changes nothing, and may speak of what never comes (cuts.py)
-    return copied_from(state) or lacking - {origin, state.volume.region}
+    if lacking and copied_from(state):  # what the removed did can only come by a copy, and that may wait for this
+        lacking -= {one.id for one in region_rows.regions(state) if not one.is_present}
+    return held_up_by(state) or lacking - {origin, state.volume.region}
 
 
 def is_ahead(entry: Shipped, now: int) -> bool:

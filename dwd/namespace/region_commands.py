@@ -136,6 +136,13 @@ class CopyAnew(msgspec.Struct, frozen=True, array_like=True, tag=54):
     region: RegionId
 
 
+class PutOffCopy(msgspec.Struct, frozen=True, array_like=True, tag=55):
+    """Other realms go on by their changes while those of this home wait to be copied; or they do so no more."""
+
+    region: RegionId
+    is_put_off: bool
+
+
 class TakeMixture(msgspec.Struct, frozen=True, array_like=True, tag=53):
     """Rows that make a tree of what a whole sync has left of some realms; or this region becomes the home of one."""
 
@@ -219,6 +226,7 @@ AboutRegions: TypeAlias = (
     | Acked
     | AwaitSync
     | CopyAnew
+    | PutOffCopy
     | SpendToken
     | Uncover
     | OfAgreement

@@ -93,7 +93,7 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
 
 def _only_merges(state: State, op: Replicate) -> bool:
     """Whether it is what goes with a whole sync: the changes of active-active realms, without all others."""
-    is_taken = merging.has_merging(state) and not merging.copied_from(state)
+    is_taken = merging.has_merging(state) and not merging.held_up_by(state)
     return is_taken and all(entry.meant is not None for entry in op.entries)
 
 

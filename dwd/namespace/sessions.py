@@ -26,8 +26,9 @@ _LAST: Final = RequestNumber((1 << 63) - 1)  # no request has a number so high
 _STEP_MAX: Final = 64  # a watermark that rises by no more names the rows that go; finding them costs a range
 
 # The label of a daemon's own session says which commands it knows; at first it was "daemon".
-DAEMON_LABEL: Final = "daemon 9"
-WITH_CUTS: Final = (DAEMON_LABEL,)  # and CopyAnew
+DAEMON_LABEL: Final = "daemon 10"
+WITH_TURNS: Final = (DAEMON_LABEL,)  # and PutOffCopy
+WITH_CUTS: Final = ("daemon 9", *WITH_TURNS)  # and CopyAnew
 WITH_MIXTURES: Final = ("daemon 8", *WITH_CUTS)  # and RegionRecord.passed
 WITH_AWAITED_SYNCS: Final = ("daemon 7", *WITH_MIXTURES)
 WITH_COVERING: Final = ("daemon 6", *WITH_AWAITED_SYNCS)

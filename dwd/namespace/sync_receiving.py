@@ -170,6 +170,8 @@ class _CatchUp:
         yield from self._remove()
         if not is_copy and self._region in merging.copied_from(self._state):
             raise Overloaded(AS_A_COPY)
+        if self._begun.cut is not None:  # of changes that were passed by, only now all are seen to be of these realms
+            yield opening(self._state, self._region, self._begun)
         yield replace(opening(self._state, self._region, self._begun), through=EVERY_INODE)
 
     def _merge(self) -> Generator[Step, Answer, None]:

@@ -67,6 +67,7 @@ class AskRegions(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """What the sending region knows of all, and wants to know of the other -> KnownRegions."""
 
     regions: tuple[PutRegion, ...]
+    awaits_cut: bool = False  # so the other is to say once more how much it has seen (dwd.namespace.cuts)
 
 
 class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
@@ -227,6 +228,7 @@ class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
     """All regions, as the answering one knows them."""
 
     regions: tuple[PutRegion, ...]
+    turn: int = 0  # its own among those that have to copy (dwd.namespace.cuts); 0: it has not, or is older
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):

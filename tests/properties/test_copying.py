@@ -17,10 +17,11 @@ from dwd.model.checks import InvariantViolated
 from dwd.model.region import RealmMode, RegionId, RegionStanding
 from dwd.namespace import cuts, merge_rows, merging, outbox, realms, region_rows, taking_over
 from dwd.namespace.commands import FileData, Replicate, StoreData
-from dwd.namespace.region_commands import Acked, Confirm, Cut, PutRealm, SettleChanges
+from dwd.namespace.outcomes import Done
+from dwd.namespace.region_commands import Acked, Confirm, CopyAnew, Cut, PutRealm, SettleChanges
 from dwd.namespace.state import State
 from tests.unit.namespace.merging_histories import TOKEN, Choose, History, entries_of
-from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, make, quieten, sites
+from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, make, quieten, sites, write
 
 _HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "25"))
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
@@ -65,12 +66,17 @@ class _Copying(History):
             site.housekeep(self.now, has_room=True)
         elif len(self.sites) == 3:
             self._join()
-        elif kind == 39 and not any(merging.copied_from(one.state) for one in self.sites):
+        else:
+            self._upset(site, other, kind - 37)
+
+    def _upset(self, site: Site, other: Site, kind: int) -> None:
+        """One at a time, so that most may write."""
+        if kind == 2 and not any(merging.copied_from(one.state) for one in self.sites):
             taking_over.copy_all(site.state, other.number)
 
     def _write(self, site: Site) -> None:
-        """What is read-only is not looked at: it may be a mixture."""
         if merging.copied_from(site.state) or site.is_torn(self.sites[0]):
+            self._write_at_home(site)
             return
         files = sorted({one for _, _, one, _ in entries_of(site) if site.state.inode(one).is_regular})
         if len(files) < 2 or self.choose(6):
@@ -79,6 +85,16 @@ class _Copying(History):
         both = {files[self.choose(len(files))] for _ in range(2)}
         written = (FileData(one, (), ((TOKEN, b"%04x" % (len(self.log) * 4 + at)),)) for at, one in enumerate(both))
         self.act(site, StoreData(None, tuple(written)))
+
+    def _write_at_home(self, site: Site) -> None:
+        """What is read-only is not looked at: it may be a mixture."""
+        for realm in region_rows.realms(site.state).values():
+            if realm.home == site.number and realm.merges and realms.is_taken_here(site.state, realm):
+                token = b"%04x" % (len(self.log) * 4)
+                operation = write(make(site, token, self.now, parent=realm.root), 0, token)
+                site.do(operation, self.now)
+                self.log.append((site.number, operation))
+                self.written.add(token)
 
     def _join(self) -> None:
         first = self.sites[0]
@@ -98,7 +114,7 @@ class _Copying(History):
         elif not site.fetch(other, self.now, 1 + min(steps, 999)) and outbox.last(other.state) <= site.cursor(other):
             foremost = max(one.acked for one in region_rows.regions(other.state))
             site.do(Replicate(other.number, site.cursor(other), (), foremost), self.now)
-        if not site.is_torn(other):
+        if not site.is_torn(other) and not merging.copied_from(site.state):
             other.do(Acked(site.number, site.cursor(other)), self.now)
         if merging.owes_word(site.state):
             site.do(Confirm(), self.now)
@@ -106,6 +122,7 @@ class _Copying(History):
     def _sync(self, site: Site, other: Site, steps: int) -> None:
         was_copied = other.number in merging.copied_from(site.state)
         drive(site, other, self.now, None, steps)
+        self.counts["tries that gave way"] += merge_rows.is_put_off(site.state, other.number)
         if was_copied and other.number not in merging.copied_from(site.state):
             self.counts.update({"copies": 1, "without some changes": bool(other.kept())})
 
@@ -120,17 +137,42 @@ class _Copying(History):
         for site in self.sites:
             site.do(Confirm(), self.now)  # a cut may have had its last word
         super().finish()
+        assert not any(merge_rows.lost_updates(site.state) for site in self.sites)
 
     def _conflicts(self, site: Site) -> object:
         """Of all that is there: a region that joins is told nothing of what was gone by then."""
         return [merge_rows.contest(site.state, number) for _, _, number, _ in entries_of(site)]
 
 
-def _histories(homes: int, seeds: range) -> Counter[str]:
+class _AtOnce(_Copying):
+    """Any number may have to copy from any others, and any may be promoted."""
+
+    def _upset(self, site: Site, other: Site, kind: int) -> None:
+        if kind == 1:
+            self._promote(site)
+        elif kind == 2:
+            self._copy_anew()
+
+    def _promote(self, site: Site) -> None:
+        """By force: who is copying that realm has to from the new home. It is refused where it is a mixture."""
+        theirs = [one for one in region_rows.realms(site.state).values() if one.merges and one.home != site.number]
+        if theirs:
+            realm = realms.shown(theirs[self.choose(len(theirs))])
+            done = site.outcome(replace(realm, home=site.number, epoch=realm.epoch + 1), self.now)
+            self.counts["promotions"] += isinstance(done, Done)
+
+    def _copy_anew(self) -> None:
+        """Some regions do, each from some homes, whoever is copying already."""
+        for site, other in permutations(self.sites, 2):
+            if not self.choose(3):
+                site.outcome(CopyAnew(other.number), self.now)
+
+
+def _histories(homes: int, seeds: range, kind: type[_Copying] = _Copying) -> Counter[str]:
     counts = Counter[str]()
     for seed in seeds:
         try:
-            history = _Copying(random.Random(seed).randrange, counts, homes)
+            history = kind(random.Random(seed).randrange, counts, homes)
             for _ in range(_STEPS):
                 history.step()
             history.finish()
@@ -148,23 +190,50 @@ def test_all_come_to_the_same(homes: int) -> None:
     assert counts["without some changes"] > _HISTORIES // 4
 
 
+@pytest.mark.parametrize("homes", [0, 2, 3])
+def test_any_number_copy_at_once(homes: int) -> None:
+    """All copies end, and it is the same."""
+    counts = _histories(homes, range(_FIRST, _FIRST + _HISTORIES), _AtOnce)
+    print(dict(counts))  # noqa: T201 - for who runs the long form
+    assert counts["promotions"] > _HISTORIES // 4
+    assert not homes or counts["tries that gave way"] > _HISTORIES // 4
+
+
 def _as_it_is(state: State, _: RegionId) -> tuple[State, Cut]:
     return state, Cut(state.volume.clock, state.volume.changed, ())
 
 
 @pytest.mark.parametrize(
-    ("where", "name", "bug"),
+    ("where", "name", "bug", "first"),
     [
-        (cuts, "cut", _as_it_is),  # rows with all that the home has
-        (cuts, "_conflicts", lambda _: ()),  # a cut between two that conflict
-        (cuts, "to_ask", lambda *_: ()),  # somebody drops what the new region lacks
-        (cuts, "is_enough", lambda _, first: first.cut.unsettled is not None),  # what we had does not come again
-        (realms, "pledged_to", lambda _: []),  # a change is made that has seen less than was said
+        (cuts, "cut", _as_it_is, 0),  # rows with all that the home has
+        (cuts, "_conflicts", lambda _: (), 178),  # a cut between two that conflict
+        (cuts, "to_ask", lambda *_: (), 17),  # somebody drops what the new region lacks
+        (cuts, "is_enough", lambda _, op: op.cut.unsettled is not None, 165),  # what we had does not come again
+        (realms, "pledged_to", lambda _: [], 178),  # a change is made that has seen less than was said
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_bugs_are_found(monkeypatch: pytest.MonkeyPatch, where: object, name: str, bug: Callable[..., object]) -> None:
-    """Each of these, put in by hand, breaks one of the first histories."""
+def test_bugs_are_found(
+    monkeypatch: pytest.MonkeyPatch, where: object, name: str, bug: Callable[..., object], first: int
+) -> None:
+    """Each of these, put in by hand, breaks one of the first histories. `first`: the one that it broke last time."""
     monkeypatch.setattr(where, name, bug)
     with pytest.raises((AssertionError, InvariantViolated)):
-        _histories(0, range(_FOUND_WITHIN))
+        _histories(0, range(first, _FOUND_WITHIN))
+
+
+@pytest.mark.parametrize(
+    ("name", "first"),
+    [
+        ("is_behind", 0),  # no home gives way
+        ("says_word", 574),  # a cut waits for a word that nobody owes
+        ("lacks_ours", 0),  # rows take the place of changes that their home has not got
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_bugs_among_homes_are_found(monkeypatch: pytest.MonkeyPatch, name: str, first: int) -> None:
+    """The same where three copy from each other."""
+    monkeypatch.setattr(cuts, name, lambda *_: False)
+    with pytest.raises((AssertionError, InvariantViolated)):
+        _histories(3, range(first, _FOUND_WITHIN), _AtOnce)

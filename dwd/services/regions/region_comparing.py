@@ -105,9 +105,6 @@ class Comparing:
             raise NothingToDo("a node of this region is too old to copy them exactly: start it with this version")
         if len(verdict.differing) + verdict.left_out >= merkle.FOUND_MAX:
             raise NothingToDo("more may differ than was found: save what is right here, and let this region join anew")
-        # Both refuse while they copy: two that copy from each other would wait for ever.
-        comparing.moment(self.metadata.state, region)
-        await ask(self.calls, region, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
         await self.keep(region, verdict.merged)
         await self.metadata.perform(CopyAnew(region))
 

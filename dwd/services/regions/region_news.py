@@ -18,9 +18,9 @@ from dwd.geo.lagging import Probes
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NotAMember, NotTrusted, ShutOut, Unreachable
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.region import RegionId, RegionStanding
-from dwd.namespace import region_rows
+from dwd.namespace import cuts, region_rows
 from dwd.namespace.records import RegionRecord
-from dwd.namespace.region_commands import PutRegion
+from dwd.namespace.region_commands import Confirm, PutRegion
 from dwd.ports import RegionCalls
 from dwd.services.metadata.record_changing import change_record
 from dwd.services.regions.regions import Regions, standing_so, told
@@ -117,7 +117,10 @@ class RegionNews:
         """Another region tells, and asks."""
         self.probes[sender].called()
         await self._learn(sender, request.regions)
-        return KnownRegions(self._all())
+        metadata = self._regions.metadata
+        if request.awaits_cut and cuts.says_word(metadata.state):
+            await metadata.perform(Confirm())
+        return KnownRegions(self._all(), cuts.turn(metadata.state))
 
     def unaware(self) -> Sequence[str]:
         """The regions that do not know all authorities that count here: they are told at once."""

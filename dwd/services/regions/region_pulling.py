@@ -177,8 +177,10 @@ class RegionPuller:
         await trio.sleep(_ANEW_S)
 
     def _is_wanted(self, pull: Pull) -> bool:
-        """What came from a third region may have said that a whole sync of this one is needed."""
+        """What came from a third region may have said that a whole sync of this one is needed, or a copy first."""
         record = self._record
+        if pull.until is not None and merging.held_up_by(self._metadata.state):
+            return False
         return record is not None and record.torn == (pull.until is not None)
 
     async def _turn(self, pull: Pull, nursery: trio.Nursery) -> None:
@@ -375,7 +377,9 @@ class RegionPuller:
             self._logged = trio.Event()
             record = self._record
             state = self._metadata.state
-            if await hold_up_word(state, self._region, self._progress.lost_there) or is_given_up(state, self._region):
+            is_held_up = await hold_up_word(state, self._region, self._progress.lost_there)
+            # What was passed by for a copy is not here before that has ended, and must not count for a quorum.
+            if is_held_up or is_given_up(state, self._region) or merging.copied_from(state):
                 await trio.sleep(_GIVEN_UP_S)
             elif record is not None and not record.torn and record.applied > self._told:
                 passes = region_rows.is_witness(state) and witnessing.passes(state, record)

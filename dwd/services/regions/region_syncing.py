@@ -10,6 +10,7 @@ while for a link that is cut. A comparison follows it (region_comparing.py).
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeAlias, TypeVar, assert_never
 
@@ -21,9 +22,10 @@ from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, Regio
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.namespace import cuts, merging, region_rows, strays
+from dwd.namespace import cuts, merge_rows, merging, region_rows, strays
 from dwd.namespace.commands import FileData, StoreData, Transfer
-from dwd.namespace.sessions import WITH_CUTS, all_nodes_are
+from dwd.namespace.region_commands import PutOffCopy
+from dwd.namespace.sessions import WITH_CUTS, WITH_TURNS, all_nodes_are
 from dwd.namespace.sync_messages import Wanted
 from dwd.namespace.sync_receiving import AS_A_COPY, Answer, Differing, Fetch, Merge, Step, catch_up, opening
 from dwd.services.regions.region_descending import ask
@@ -31,10 +33,12 @@ from dwd.services.regions.region_pulling import RegionPuller, Stored, Way
 from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.wire.region_messages import (
     AskFeed,
+    AskRegions,
     AskSync,
     BeginSync,
     Feed,
     FetchFiles,
+    KnownRegions,
     RegionReply,
     RegionRequest,
     SyncAnswer,
@@ -45,6 +49,7 @@ _T = TypeVar("_T")
 _ReplyT = TypeVar("_ReplyT", bound=RegionReply)
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 60.0
+_TURN_S_MAX: Final = 5.0  # drop: for a region to say its turn
 _AT_ONCE_MAX: Final = 8  # segments on their way; then the next step waits
 _AGAIN_S: Final = 1.0
 _REST_S_MAX: Final = 30.0  # between two that fail for what does not end by itself: each is a command at the home
@@ -114,8 +119,8 @@ class RegionSyncer:
         wants_cut = self._way.region in copied and all_nodes_are(self._metadata.state, WITH_CUTS)
         begun = await self._ask(BeginSync(wants_cut), SyncBegun)
         first = opening(self._metadata.state, self._way.region, begun.begun)  # a refusal costs no descent
-        if first.cut is not None:
-            await self._check_cut(first)
+        if self._way.region in copied:
+            await self._check_copy(first)
         self._progress.problem = ""
         differing = await self._differing(begun)
         doubts = None if self._progress.compared is None else self._progress.compared.verdict.doubts
@@ -130,23 +135,36 @@ class RegionSyncer:
         await self._perform(steps, begun)
 
     async def _until_unhindered(self) -> None:
-        """Now and then we hear what it says of realms: the copy that is waited for may be waiting for just that."""
-        state, region, due = self._metadata.state, self._way.region, trio.current_time() + _REST_S_MAX
-        while hindrance := self._hindrance():
-            self._progress.problem = hindrance
+        """Now and then we hear what it says of realms, and merge on: some copy may be waiting for just that."""
+        state, region, due = self._metadata.state, self._way.region, trio.current_time() + _SETTLING_S_MAX
+        while (copied := merging.copied_from(state)) and region not in copied:
+            if trio.current_time() >= due:
+                first = opening(state, region, (await self._ask(BeginSync(), SyncBegun)).begun)
+                await self._log(first)
+                await self._merge_on(first.upto)
+                due = trio.current_time() + _SETTLING_S_MAX
+            self._progress.problem = "active-active directories have to come from their home first"
             await trio.sleep(_AGAIN_S)
-            if trio.current_time() >= due and region not in merging.copied_from(state):
-                await self._log(opening(state, region, (await self._ask(BeginSync(), SyncBegun)).begun))
-                due = trio.current_time() + _REST_S_MAX
 
-    async def _check_cut(self, first: Transfer) -> None:
-        """Give our word, by which more gets settled. Raises NothingToDo: too little is so far."""
-        await self._log(first)
-        if not cuts.is_enough(self._metadata.state, first):
-            raise NothingToDo(_UNSETTLED)
-        for region, after in cuts.to_ask(self._metadata.state, first):
+    async def _check_copy(self, first: Transfer) -> None:
+        """Give our word, by which more gets settled. Raises NothingToDo: it cannot begin yet."""
+        if first.cut is not None:
+            await self._log(first)
+        if not (hindrance := self._hindrance(first) or await self._gap(first)):
+            await self._put_off(is_put_off=False)
+            hindrance = self._hindrance(first)  # more may have been merged until that was logged
+        if hindrance:
+            is_behind = first.cut is not None and cuts.is_behind(self._metadata.state, await self._turns())
+            await self._put_off(is_put_off=is_behind)
+            await self._merge_on(first.upto)
+            raise NothingToDo(hindrance)
+
+    async def _gap(self, first: Transfer) -> str:
+        """Not empty: a region has dropped changes that the cut lacks."""
+        for region, after in () if first.cut is None else cuts.to_ask(self._metadata.state, first):
             if (await ask(self._way.calls, region, AskFeed(after, 0.0, self._way.rate()), Feed, _ANSWER_S_MAX)).torn:
-                raise NothingToDo(_UNSETTLED)
+                return _UNSETTLED
+        return ""
 
     async def _differing(self, begun: SyncBegun) -> Differing | None:
         """None: every inode is to be listed."""
@@ -158,13 +176,29 @@ class RegionSyncer:
             await self._log(opening(self._metadata.state, self._way.region, begun.begun))
         return await self._descend(self._way, begun)
 
-    def _hindrance(self) -> str:
-        """Why it cannot begin yet; empty: it can."""
+    def _hindrance(self, first: Transfer) -> str:
+        """Why a copy cannot begin so; empty: it can."""
+        if cuts.lacks_ours(self._metadata.state, first):
+            return "what was changed here has to be there first"
+        return "" if first.cut is None or cuts.is_enough(self._metadata.state, first) else _UNSETTLED
+
+    async def _turns(self) -> list[int]:
+        """Of all others, who each say a word for it. One that does not answer would get nothing of our merging on."""
+        turns, request = list[int](), AskRegions((), awaits_cut=True)
+        for one in cuts.others(self._metadata.state):
+            with suppress(DwError):
+                turns.append((await ask(self._way.calls, one.id, request, KnownRegions, _TURN_S_MAX)).turn)
+        return turns
+
+    async def _put_off(self, *, is_put_off: bool) -> None:
         state, region = self._metadata.state, self._way.region
-        copied = merging.copied_from(state)
-        if region in copied:
-            return "what was changed here has to be there first" if cuts.lacks_ours(state, region) else ""
-        return "active-active directories have to come from their home first" if copied else ""
+        if is_put_off != merge_rows.is_put_off(state, region) and all_nodes_are(state, WITH_TURNS):
+            await self._metadata.perform(PutOffCopy(region, is_put_off))
+
+    async def _merge_on(self, upto: LogIndex) -> None:
+        """Its changes of active-active realms, unless a copy holds them up."""
+        if self._cursor < upto and not merging.held_up_by(self._metadata.state):
+            await RegionPuller(self._way).run(upto)
 
     async def _perform(self, steps: Generator[Step, Answer, None], begun: SyncBegun) -> None:
         answer: Answer = None
@@ -191,8 +225,7 @@ class RegionSyncer:
                         assert_never(step)
 
     async def _merge(self, upto: LogIndex) -> None:
-        if self._cursor < upto:
-            await RegionPuller(self._way).run(upto)
+        await self._merge_on(upto)
         if self._cursor != upto:
             raise Overloaded(self._progress.problem or "its changes of active-active directories have not all come")
 

@@ -11,7 +11,7 @@ from dwd.model.ids import EVERY_INODE, ROOT, BrickId, Epoch, InodeNumber, LogInd
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
 from dwd.model.segment import Extent, Segment
-from dwd.namespace import cuts, keys, merging, outbox, region_rows, sync_sending
+from dwd.namespace import cuts, keys, merge_rows, merging, outbox, region_rows, sync_sending
 from dwd.namespace.apply import apply
 from dwd.namespace.awaited_segments import AwaitedSegments
 from dwd.namespace.commands import (
@@ -30,7 +30,16 @@ from dwd.namespace.commands import (
 )
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.queries import extents_within, list_directory, list_xattrs
-from dwd.namespace.region_commands import Acked, Confirm, EnterRegions, FoundRegions, MergeByName, PutRealm, PutRegion
+from dwd.namespace.region_commands import (
+    AwaitSync,
+    Confirm,
+    EnterRegions,
+    FoundRegions,
+    MergeByName,
+    PutOffCopy,
+    PutRealm,
+    PutRegion,
+)
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.survey import survey
@@ -285,38 +294,56 @@ def sync(site: Site, origin: Site, now: int) -> None:
 
 def _opened(site: Site, origin: Site, now: int) -> tuple[Site, Begun] | None:
     """What a whole sync is made from, as RegionSyncer has it. None: it cannot begin yet."""
+    origin.outcome(AwaitSync(site.number), now)
     begun, copied = sync_sending.begin(origin.state), merging.copied_from(site.state)
     if origin.number not in copied:
         if not copied:
             return origin, begun
         site.do(opening(site.state, origin.number, begun), now)
-        return None
-    if cuts.lacks_ours(site.state, origin.number) and not _has_all(origin, site, now):
+        _merge(site, origin, begun.upto, now)
         return None
     snapshot = copy.copy(origin)
     snapshot.state, cut = cuts.cut(origin.state, site.number)
     begun = replace(begun, cut=cut)
     first = opening(site.state, origin.number, begun)
-    if site.outcome(first, now) == Refused(errno.ETIME) or not cuts.is_enough(site.state, first):
+    if site.outcome(first, now) == Refused(errno.ETIME):
         return None
     asked = ((origin.group[region], after) for region, after in cuts.to_ask(site.state, first))
     answers = (site.is_member(one) and outbox.reaches_back(one.state, after) for one, after in asked)
-    return (snapshot, begun) if all(answers) else None
+    is_ready = not cuts.lacks_ours(site.state, first) and cuts.is_enough(site.state, first) and all(answers)
+    is_put_off = not is_ready and cuts.is_behind(site.state, _turns(site, now))
+    if is_put_off != merge_rows.is_put_off(site.state, origin.number):
+        site.do(PutOffCopy(origin.number, is_put_off), now)
+    if is_ready:
+        return snapshot, begun
+    _merge(site, origin, begun.upto, now)
+    return None
 
 
-def _has_all(origin: Site, site: Site, now: int) -> bool:
-    """Whether it has all that is in its way, when it has said how far it is."""
-    site.do(Acked(origin.number, origin.cursor(site)), now)
-    return not cuts.lacks_ours(site.state, origin.number)
+def _turns(site: Site, now: int) -> list[int]:
+    """Of all that answer, as RegionNews does."""
+    others = [one for one in (site.group[other.id] for other in cuts.others(site.state)) if site.is_member(one)]
+    for one in others:
+        if cuts.says_word(one.state):
+            one.do(Confirm(), now)
+    return [cuts.turn(one.state) for one in others]
+
+
+def _merge(site: Site, origin: Site, upto: LogIndex, now: int) -> None:
+    """Its changes of active-active realms and no others, unless a copy holds them up."""
+    if not merging.held_up_by(site.state):
+        after = site.cursor(origin)
+        entries = tuple(one for one in _shipped(origin, after, 0) if one.meant is not None and one.index <= upto)
+        site.replicate(Replicate(origin.number, after, entries, upto), now)
 
 
 def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps: int = 1 << 30) -> list[Step]:
     """So many steps of a whole sync that goes by that descent, or lists all; says which they were."""
+    copied = merging.copied_from(site.state)
     opened = _opened(site, origin, now)
     if opened is None:
         return []
     snapshot, begun = opened
-    copied = merging.copied_from(site.state)
     going = catch_up(site.state, origin.number, begun, None, differing)
     answer: Answer = None
     told: list[Step] = []
@@ -338,9 +365,7 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
                 files = [FileData(n, ((o, length, at),)) for (n, o, length), at in zip(pieces, ends, strict=False)]
                 answer = StoreData(stored(b"".join(raw)), tuple(files))
             case Merge(upto=upto):
-                after = site.cursor(origin)
-                entries = tuple(entry for entry in _shipped(origin, after, 0) if entry.meant is not None)
-                site.replicate(Replicate(origin.number, after, entries, upto), now)
+                _merge(site, origin, upto, now)
                 if site.cursor(origin) != upto:
                     break  # something has to come first: it is broken off
             case _:

@@ -2,6 +2,7 @@
 
 import errno
 from collections.abc import Iterator
+from itertools import permutations
 
 import pytest
 from msgspec.structs import replace
@@ -12,12 +13,12 @@ from dwd.namespace import cuts, merging, region_rows, sync_sending
 from dwd.namespace.commands import Transfer
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.realms import next_realm, shown
-from dwd.namespace.region_commands import Cut, PutRealm
+from dwd.namespace.region_commands import CopyAnew, Cut, PutOffCopy, PutRealm
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_receiving import opening
 from tests.unit.namespace.merging_histories import digests
-from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, make, quieten, sites, sync
+from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, make, quieten, sites, sync, write
 
 
 def _shared(home: Site, name: bytes, now: int) -> InodeNumber:
@@ -149,3 +150,58 @@ def test_a_cut_reads_a_few_rows_for_each_change() -> None:
     before, _ = cuts.cut(State(store), us.number)
     assert before.volume.inodes == 2
     assert store.rows < 20 * 400
+
+
+def _two_homes() -> tuple[list[Site], InodeNumber, InodeNumber]:
+    """Three regions, and a directory of each of the first two."""
+    every = eu, us, _ = sites(3, mode=RealmMode.HOME)
+    of_eu, of_us = _shared(eu, b"eu", 1), _shared(eu, b"us", 1)
+    quieten(every, 2)
+    _take_over(us, of_us, 3)
+    quieten(every, 4)
+    return every, of_eu, of_us
+
+
+def test_a_copy_that_is_put_off_does_not_end() -> None:
+    """Its cut may lack what was passed by."""
+    (eu, us, _), _, _ = _two_homes()
+    us.do(CopyAnew(eu.number), 5)
+    last = _all_but_the_last(us, eu)
+    us.do(PutOffCopy(eu.number, is_put_off=True), 7)
+    assert us.outcome(last, 8) == Refused(errno.ESTALE)
+
+
+def test_a_change_of_what_was_passed_by_is_not_remembered_behind_the_copy() -> None:
+    """It came to nothing, and names no realm. Taken back and applied again, it would be there twice."""
+    (eu, us, asia), of_eu, _ = _two_homes()
+    us.do(CopyAnew(eu.number), 5)
+    us.do(PutOffCopy(eu.number, is_put_off=True), 5)
+    inner = make(asia, b"inner", 6, DIRECTORY, of_eu)
+    us.fetch(asia, 6)
+    make(asia, b"file", 7, parent=inner)
+    us.fetch(asia, 7)
+    assert us.kept() == 1
+    quieten([eu, asia], 8)
+    sync(us, eu, 9)
+    assert (merging.copied_from(us.state), us.kept()) == (set(), 0)
+
+
+def test_who_gives_way_lacks_what_a_removed_region_did() -> None:
+    """That can only come by its own copy, and the other's changes, which that one's copy waits for, have seen it."""
+    (eu, us, asia), of_eu, of_us = _two_homes()
+    lost = make(asia, b"of asia", 5, parent=of_eu)
+    eu.fetch(asia, 6)
+    eu.do(write(lost, 0, b"eu"), 7)
+    make(eu, b"of eu", 7, parent=of_us)
+    make(us, b"of us", 7, parent=of_eu)
+    for site, other in permutations((eu, us)):
+        site.do(site.about(asia.number, RegionStanding.REMOVED), 8)
+        site.do(CopyAnew(other.number), 8)
+    for _ in range(6):
+        for site, other in permutations((eu, us)):
+            if site.is_torn(other):
+                sync(site, other, 9)
+            quieten([eu, us], 9)
+    assert not eu.is_torn(us)
+    assert us.tree() == eu.tree()
+    assert {b"/eu/of asia", b"/eu/of us", b"/us/of eu"} <= eu.tree().keys()

@@ -59,6 +59,7 @@ from dwd.namespace.commands import (
     encode_command,
 )
 from dwd.namespace.lease_commands import OfLeases
+from dwd.namespace.merge_rows import PUT_OFF, PutOffRecord
 from dwd.namespace.outbox import OUTBOX, OutboxRecord
 from dwd.namespace.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.namespace.records import (
@@ -97,6 +98,7 @@ from dwd.namespace.region_commands import (
     LimitRegion,
     MergeByName,
     Promise,
+    PutOffCopy,
     PutRealm,
     PutRegion,
     SettleChanges,
@@ -220,6 +222,7 @@ OPERATIONS: list[Operation] = [
         takes=True,
     ),
     CopyAnew(RegionId(2)),
+    PutOffCopy(RegionId(2), is_put_off=True),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
@@ -340,6 +343,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "w": (WitnessedRecord(LogIndex(9), SHIPPED), WITNESSED),  # type: ignore[dict-item]
     "F": (OutboxRecord(LogIndex(9), 5, RealmId(17), Unlink(PARENT, b"a"), SHIPPED.seen, (FILE,)), OUTBOX),  # type: ignore[dict-item]
     "y": (SyncRecord(LogIndex(9)), SYNC),  # type: ignore[dict-item]
+    "p": (PutOffRecord(LogIndex(9)), PUT_OFF),  # type: ignore[dict-item]
 }
 RECORDS |= EXAMPLES
 
@@ -357,7 +361,7 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden = pinned("commands_v1.20.txt")
+    golden = pinned("commands_v1.21.txt")
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:
@@ -377,7 +381,7 @@ def test_outcomes_have_not_changed() -> None:
 
 def test_records_have_not_changed() -> None:
     """Every value of every table can be read for ever."""
-    golden = pinned("records_v1.13.txt")
+    golden = pinned("records_v1.14.txt")
     assert golden.keys() == RECORDS.keys()
     for name, (record, layout) in RECORDS.items():
         assert layout.encode(record) == golden[name]

@@ -37,6 +37,7 @@ def test_layout_is_pinned() -> None:
     assert keys.epoch(Epoch(NUMBER)) == b"Y" + RAW
     assert keys.newest_epoch(NodeId(NUMBER)) == b"Z" + RAW
     assert keys.region(RegionId(NUMBER)) == b"R" + RAW
+    assert keys.put_off(RegionId(NUMBER)) == b"p" + RAW
     assert keys.sync(RegionId(NUMBER)) == b"y" + RAW
     assert keys.realm(RealmId(NUMBER)) == b"H" + RAW
     assert keys.outbox(LogIndex(NUMBER)) == b"F" + RAW

@@ -23,6 +23,8 @@ from dwd.namespace.conflict_names import conflict_names
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.realms import next_realm
 from dwd.namespace.region_commands import Acked, Confirm, PutRealm, SettleConflict
+from dwd.namespace.sync_receiving import opening
+from dwd.namespace.sync_sending import begin
 from tests.unit.namespace.merging_sites import (
     DIRECTORY,
     FILE,
@@ -249,11 +251,11 @@ def test_a_region_that_has_fallen_behind(both: list[Site], monkeypatch: pytest.M
     """What it did is at the home before the home's rows take the place of its own; a change is never dropped."""
     eu, us = both
     us.do(write(FIRST, 0, b"us"), NOON + 1)
-    assert cuts.lacks_ours(us.state, eu.number)
+    assert cuts.lacks_ours(us.state, opening(us.state, eu.number, begin(eu.state)))
     eu.fetch(us, NOON + 2)
     us.do(Acked(eu.number, eu.cursor(us)), NOON + 2)
     make(eu, b"new", NOON + 3)
-    assert not cuts.lacks_ours(us.state, eu.number)
+    assert not cuts.lacks_ours(us.state, opening(us.state, eu.number, begin(eu.state)))
     sync(us, eu, NOON + 4)
     assert us.tree() == eu.tree()
     assert us.kept() == 0

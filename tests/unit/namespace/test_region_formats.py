@@ -66,6 +66,8 @@ def test_what_differs_from_before() -> None:
     assert differing("commands_v1.18.txt", "commands_v1.19.txt") == WITH_REALMS
     assert differing("commands_v1.19.txt", "commands_v1.20.txt") == {"Transfer", "CopyAnew"}
     assert differing("records_v1.12.txt", "records_v1.13.txt") == {"R", "R-limited", "R-passed"}
+    assert differing("commands_v1.20.txt", "commands_v1.21.txt") == {"PutOffCopy"}
+    assert differing("records_v1.13.txt", "records_v1.14.txt") == {"p"}
 
 
 def test_the_cut_of_a_copy() -> None:

@@ -161,7 +161,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v8.7.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v8.8.txt").read_text().splitlines()
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
@@ -262,6 +262,15 @@ def test_what_was_said_before_there_were_cuts() -> None:
     assert old.keys() == {"BeginSync", "SyncBegun"}
     assert wire.decode_peer_request(old["BeginSync"]) in REQUESTS
     assert wire.decode_peer_reply(old["SyncBegun"]) in REPLIES
+
+
+def test_what_was_said_before_copies_took_turns() -> None:
+    """It is understood: who says no turn has none."""
+    before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8.7, 8.8))
+    old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
+    assert old.keys() == {"AskRegions", "KnownRegions"}
+    assert wire.decode_peer_request(old["AskRegions"]) in REQUESTS
+    assert wire.decode_peer_reply(old["KnownRegions"]) in REPLIES
 
 
 def test_heartbeats_have_only_grown() -> None:
