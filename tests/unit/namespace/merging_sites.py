@@ -368,9 +368,18 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
                 _merge(site, origin, upto, now)
                 if site.cursor(origin) != upto:
                     break  # something has to come first: it is broken off
+            case Transfer() if begun.cut is not None and _has_later_rows(site, step):
+                assert site.outcome(step, now) == Refused(errno.ESTALE)
+                break
             case _:
                 site.do(step, now)
     return told
+
+
+def _has_later_rows(site: Site, step: Transfer) -> bool:
+    """Of a try that was broken off: less is settled for a while, when the home has heard of one more region."""
+    record = region_rows.find_region(site.state, step.region)
+    return record is not None and any(moment > step.upto for _, moment in record.copied)
 
 
 def exchange(all_sites: list[Site], now: int) -> None:

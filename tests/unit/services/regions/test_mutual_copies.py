@@ -122,8 +122,8 @@ async def test_all_copies_end(autojump_clock: MockClock, pairs: list[tuple[int, 
     users = _Users(folders)
     for site in sites:
         users.write(site)
-    for site, home in pairs:
-        sites[site].do(CopyAnew(sites[home].region))
+    for at, home in pairs:
+        sites[at].do(CopyAnew(sites[home].region))
     async with _replicating(sites) as nursery:
         nursery.start_soon(users.keep_writing, sites)
         with trio.fail_after(_COPIES_S_MAX):
@@ -154,16 +154,20 @@ async def test_what_is_passed_by_is_not_acknowledged(autojump_clock: MockClock) 
 
 
 async def test_a_sync_does_not_wait_for_the_copy_that_it_has_to_become(autojump_clock: MockClock) -> None:
-    """A third region may say so while its changes are fetched."""
-    (site, home, _), folders = await _homes()
-    _Users(folders).write(home)
-    world = World()
-    world.add(home)
+    """A third region may say so while its changes wait for those of that one."""
+    (site, home, third), folders = await _homes()
+    users, world = _Users(folders), World()
+    users.write(third)
+    world.add(third)
+    with trio.move_on_after(5):
+        await world.add(home).pull(third.region)
+    users.write(home)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(
             RegionSyncer(world.add(site).way(home.region), AsyncMock(), AsyncMock(return_value=None)).run
         )
-        await trio.sleep(0.06)
+        await trio.sleep(5)
+        assert nursery.child_tasks
         taking_over.copy_all(site.state, home.region)
         await trio.sleep(10)
         assert not nursery.child_tasks
