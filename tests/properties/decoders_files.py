@@ -125,4 +125,4 @@ def tables(seeds: tuple[bytes, ...]) -> list[Decoder]:
 
 def _example(module: ModuleType, name: str) -> tuple[bytes, ...]:
     """A row where no golden file has one."""
-    return () if module in (records, outbox) else (encoded(getattr(module, f"{name.title()}Record")),)
+    return () if module in (records, outbox) else (encoded(getattr(module, f"{name.title().replace('_', '')}Record")),)
