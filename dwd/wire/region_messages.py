@@ -68,6 +68,7 @@ class AskRegions(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
     regions: tuple[PutRegion, ...]
     coming: tuple[LogIndex, int] | None = None  # it takes a whole sync up to that index, and lacks about so many bytes
+    awaits_cut: bool = False  # so the other is to say once more how much it has seen (dwd.namespace.cuts)
 
 
 class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
@@ -231,6 +232,7 @@ class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
 
     regions: tuple[PutRegion, ...]
     used: int | None = None  # bytes of files that it has; None: it is older
+    turn: int = 0  # its own among those that have to copy (dwd.namespace.cuts); 0: it has not, or is older
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):

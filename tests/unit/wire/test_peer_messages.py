@@ -265,7 +265,7 @@ def test_what_was_said_before_there_were_cuts() -> None:
 
 
 def test_what_was_said_before_a_sync_was_weighed() -> None:
-    """It is understood: nothing is estimated, and no orphan is held."""
+    """It is understood: nothing is estimated, no orphan is held, and nobody has a turn."""
     before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8.7, 8.8))
     old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
     assert all(
