@@ -25,6 +25,7 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Snapshots
 from dwd.services.regions.agreeing import Agreeing
 from dwd.services.regions.branches import Branches
+from dwd.services.regions.closing import Closing
 from dwd.services.regions.conflict_operations import ConflictOperations
 from dwd.services.regions.fail_over import FailOver
 from dwd.services.regions.realm_settings import RealmSettings
@@ -71,6 +72,7 @@ class Abroad:
     recent: RecentReads
     branches: BranchVerbs
     orphans: OrphansAbroad
+    closing: Closing
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -108,7 +110,7 @@ class Abroad:
             change=self.changes.change,
             store=self.changes.store,
             tell=self.news.answer,
-            close_realm=self.realms.close,
+            close_realm=self.closing.close,
             sessions=self.changes.sessions.answer,
             hold=self.pacing.hold,
             word=self.fail_over.word,
@@ -147,7 +149,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     pacing = Pacing(metadata.state, SystemClock())
     syncing = strays, Descending(snapshots, strays.keep_differing).differing
     replicating = Replicating(metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds)
-    agreeing = Agreeing(metadata, peering.regions, consensus, mounts.expect_others)
+    agreeing = Agreeing(metadata, peering.regions, consensus, mounts.end_exclusiveness)
     realms = RealmSettings(regions, peering.regions, snapshots, agreeing)
     levels = Levels(metadata.state, BootClock(), target, lambda: consensus.alone)
     mounts.is_lag_bounded = target.is_bound
@@ -181,4 +183,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
         RecentReads(metadata, peering.regions, BootClock(), target.stale_reads_s),
         BranchVerbs(Branches(consensus.node_id, metadata, kept), peering.others.answer_of),
         OrphansAbroad(metadata.state, peering.regions),
+        Closing(realms, consensus, peering.others.answer_of),
     )

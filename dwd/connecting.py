@@ -347,7 +347,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: An
             join=led.cluster.join,
             join_region=abroad.regions.admit,
             region_services=abroad.services,
-            admin=served_to_nodes(answering),
+            admin=abroad.closing.beside(served_to_nodes(answering)),
             begun=begun,
             tracing=ground.tracing,
         )

@@ -54,11 +54,13 @@ class Agreement:
     _all_here: int | None = attrs.field(default=None, init=False)  # our clock when all of that had come, in ns
 
     def hear(self, state: State, region: RegionRecord, moment: Moment) -> None:
-        """Another region says where it stands. Raises RegionRefused: it takes itself for the home."""
+        """Another region says where it stands. Raises RegionRefused: it has heard us, and takes itself for the home."""
+        position = self._positions[region.id] = dict(moment.position)
+        if position.get(state.volume.region, 0) < self.closed:
+            return
         if self.realm in moment.realms:
             raise RegionRefused(f"region {region.name} has taken it over: say that there, when `dwd geo ls` agrees")
-        position = self._positions[region.id] = dict(moment.position)
-        if position.get(state.volume.region, 0) >= self.closed and region.id not in self._last:
+        if region.id not in self._last:
             self._last[region.id], self._all_here = position.get(region.id, LogIndex(0)), None
 
     def hindrance(self, state: State) -> str:

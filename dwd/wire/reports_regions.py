@@ -72,6 +72,7 @@ class RealmRow(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int  # how often it has had another home, and 1
     fails_over: bool = False  # when most regions have lost its home, one of them takes its place
     conflicts: str = ""  # what becomes of them, where all regions write; a witness does not know
+    closed: bool = False  # changes wait, while it gets another home or shape
 
 
 class RealmReport(Report, frozen=True, kw_only=True):

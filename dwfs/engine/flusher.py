@@ -324,14 +324,10 @@ class Flusher:
                 return
             except DwError as error:
                 flight.logged = False  # that request has come to nothing
+                if await self._ends_by(error, flight, durable=durable):
+                    return
                 if is_to_be_asked_anew(error) and tries <= ANEW_MAX:
                     continue
-                if _is_fence(error):
-                    await self._fenced(flight, durable=durable)
-                    return
-                if not flight.bytes and isinstance(error, NamespaceRefusal) and error.number == errno.EROFS:
-                    self._land(flight, ())  # its home is in another region, and it was only read here
-                    return
                 if tries <= _TRIES_MAX:
                     log.warning("a store of %d bytes failed (try %d): %s", flight.bytes, tries, error)
                 if tries >= _TRIES_MAX and trio.current_time() - began >= self._endurance(error):
@@ -342,11 +338,20 @@ class Flusher:
             self._stored(flight, stored, asked)
             return
 
-    async def _fenced(self, flight: Flight, *, durable: bool) -> None:
-        """Their lease is lost, and another mount has written to one of its files: the others are not lost for that."""
-        if len(flight.cargo) == 1:
+    async def _ends_by(self, error: DwError, flight: Flight, *, durable: bool) -> bool:
+        """Whether a refusal is the end of a flight, which is then seen to."""
+        if len(flight.cargo) > 1 and _is_for_some(flight, error):
+            await self._store_each(flight, durable=durable)
+        elif _is_fence(error):
             self._fail(flight, errno.EIO)
-            return
+        elif not flight.bytes and isinstance(error, NamespaceRefusal) and error.number == errno.EROFS:
+            self._land(flight, ())  # its home is in another region, and it was only read here
+        else:
+            return False
+        return True
+
+    async def _store_each(self, flight: Flight, *, durable: bool) -> None:
+        """One of its files was refused: the others are not lost for that, nor laid again and again."""
         for part in self._dirty.split(flight):
             await self._store(part, durable=durable)
         flight.landed = True
@@ -428,6 +433,12 @@ class Flusher:
         self.available = expect(await self._client.call(VolumeSpace()), Space).available
         if self._dirty.unstored_bytes + length > self.available:
             raise NoSpace("the volume is full")
+
+
+def _is_for_some(flight: Flight, error: DwError) -> bool:
+    """Whether a refusal may hold for some files only: a directory may have been set apart since the packing."""
+    is_of_a_realm = isinstance(error, NamespaceRefusal) and error.number in {errno.EROFS, errno.EAGAIN}
+    return _is_fence(error) or (is_of_a_realm and bool(flight.bytes))
 
 
 def _is_fence(error: DwError) -> bool:

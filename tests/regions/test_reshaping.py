@@ -2,19 +2,23 @@
 
 import errno
 import itertools
+import os
+import signal
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.cluster.machines import Cluster, Machine, free_port
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 from tests.regions.test_active_active import share
 
 _COME_S = 60.0
+_LONGER_THAN_AN_ANSWER_S = 7.0
 
 
 def _work(top: Path, name: str, over: threading.Event, done: list[int]) -> None:
@@ -117,3 +121,46 @@ def test_a_region_joins_when_active_active_has_ended(two: tuple[Site, Site], sit
         site.wire.mend()
     wait_until((late.path / "unshipped").exists, "it is merged", _COME_S)
     assert wait_until_same(home.path, late.path, _COME_S).keys() == {"before", "unshipped"}
+
+
+def test_a_mount_that_hangs_does_not_make_its_home_a_lost_one(two: tuple[Site, Site]) -> None:
+    """It caches alone, and is recalled first: the promotion waits, and does not go on without its home."""
+    home, away = two
+    wait_until(lambda: away.rows()["home"].state == "active", "its first sync has ended", _COME_S)
+    home.stop()
+    home.serve()  # since then nobody has joined
+    durably(home.mount() / "file", b"content")
+    wait_until_same(home.path, away.mount(), _COME_S)
+    assert home.mount_pid is not None
+    os.kill(home.mount_pid, signal.SIGSTOP)
+    with ThreadPoolExecutor() as pool:
+        promoted = pool.submit(away.ask, "region promote")
+        is_early = wait([promoted], _LONGER_THAN_AN_ANSWER_S).done
+        os.kill(home.mount_pid, signal.SIGCONT)
+    assert not is_early
+    assert not promoted.result()["warning"]
+
+
+def _takes_the_lead(asked: Site, heir: Machine) -> bool:
+    """Not in the moment in which it has come to vote."""
+    return bool(asked.ask("node transfer", heir.name, check=False).get("name") == heir.name)
+
+
+def test_the_leader_closes_a_realm_whoever_is_asked(two: tuple[Site, Site]) -> None:
+    """Only it knows whether the regions are being asked to agree."""
+    home, away = two
+    other = Machine(home.root, "other", free_port())
+    other.join(home.token())
+    other.serve()
+    try:
+        Cluster(home.root, [home, other]).wait_for_voters(2)
+        for leader, follower in ((other, home), (home, other)):
+            wait_until(partial(_takes_the_lead, home, leader), "it leads", _COME_S)
+            before = follower.log.count("takes over realm")
+            assert not away.ask("region promote")["warning"]
+            assert (leader.log.count("takes over realm"), follower.log.count("takes over realm")) == (1, before)
+            wait_until(partial(_is_replica, home), "it is known", _COME_S)
+            home.ask("region promote")
+            wait_until(partial(_is_replica, away), "it is known", _COME_S)
+    finally:
+        other.stop()

@@ -43,6 +43,7 @@ _GRACE_S = 60.0  # a mount reconnects within its own bound, 30 s by default
 _RECALL_S_MAX = 20.0  # the mount's cache lifetime, and time to send what is dirty
 _ORPHANS_MAX = 10_000  # named in one message; what a Welcome does not name stays until the session ends
 _SETTLED_S = 5.0  # after another mount has ended; what was asked before has long been answered then
+_UNWANTED_S = 60.0  # a recall, and the time to ask again
 _RESENT_S = 2.0  # behind its Welcome a mount has sent again what was unanswered
 _SESSIONS_MAX = 1024  # refuse; connected or away: each keeps what its last requests came to
 
@@ -104,6 +105,7 @@ class Mounts:
         self.notices: list[str] = []  # what this start has found and put right: who mounts hears it, too
         self.loaded = trio.Event()  # before that nobody knows who was mounted: a Hello waits
         self._admission = trio.Lock()  # one Hello at a time: who is exclusive is decided once
+        self._unwanted_until = 0.0  # no mount is to be exclusive
         self._ended_at = 0.0  # when a session last ended
 
     def load(self) -> None:
@@ -207,7 +209,7 @@ class Mounts:
     @property
     def _may_be_exclusive(self) -> bool:
         """Nobody else changes anything: no other node's mounts, and no other region."""
-        if self.is_lag_bounded and self._metadata.state.volume.region:
+        if self._metadata.state.volume.region and (self.is_lag_bounded or trio.current_time() < self._unwanted_until):
             return False
         return self._part.is_alone() and not self._is_shared and _is_all_ours(self._metadata.state)
 
@@ -231,6 +233,18 @@ class Mounts:
         """Another region is about to change something here: what a mount has answered itself goes first."""
         if any(mount.exclusive for mount in self._mounts.values()):
             await self._recall_all()
+
+    async def end_exclusiveness(self, seconds: float) -> None:
+        """A realm is about to be closed, which would decline what a mount has answered itself.
+
+        Raises Overloaded: it has not given that up in so many seconds; the recall goes on.
+        """
+        self._unwanted_until = trio.current_time() + _UNWANTED_S
+        with trio.move_on_after(seconds):
+            while any(mount.exclusive and mount.peer is not None for mount in self._mounts.values()):  # noqa: ASYNC110 - _look_on() ends it
+                await trio.sleep(_LOOK_S / 20)
+            return
+        raise Overloaded("a mount at its home is still sending what it has cached: ask again")
 
     async def _recall_all(self) -> None:
         async with self._admission:

@@ -5,8 +5,8 @@ All of it counts under one lead. The next leader does not know why the realm is 
 """
 
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 import attrs
@@ -30,26 +30,40 @@ from dwd.wire.region_messages import AskLeaves, Leaves
 _log = logging.getLogger("dwd")
 _TRIED_S_MAX: Final = 12.0  # refuse
 _CLOSED_S_MAX: Final = 12.0  # refuse; less than a change waits for a realm to be opened
+RECALLED_S_MAX: Final = 25.0  # refuse; a mount that does not answer is given up sooner
 _ANSWER_S_MAX: Final = 5.0
 _AGAIN_S: Final = 0.1
 
 
 @attrs.define(eq=False)
 class Agreeing:
-    """On the node that leads. `recall`: a mount that answers changes itself, which a closed realm would decline."""
+    """On the node that leads. `recall`: as Mounts.end_exclusiveness()."""
 
     metadata: Metadata
     calls: RegionCalls
     group: LeaderView
-    recall: Callable[[], Awaitable[None]]
-    under_way: set[RealmId] = attrs.field(factory=set, init=False)
+    recall: Callable[[float], Awaitable[None]]
+    _turn: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether somebody has the turn."""
+        return self._turn.locked()
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """To say something of a realm: each such command repeats all of it, and would undo another on its way."""
+        group, term = self.group, self.group.term
+        with under(Lead(term, lambda: group.leads and group.term == term)):
+            async with self._turn:
+                yield
 
     @property
     def _state(self) -> State:
         return self.metadata.state
 
     async def while_agreed(self, realm: RealmRecord, say: Callable[[], Awaitable[None]]) -> None:
-        """Call `say` when all agree on a realm that is at home here; it is closed then, and open afterwards.
+        """In its turn(): call `say` when all agree on a realm of ours; it is closed then, and open afterwards.
 
         Raises, with nothing changed:
             RegionRefused: a region is paused, or is its home.
@@ -57,20 +71,22 @@ class Agreeing:
         """
         if paused := [one.name for one in reshaping.concerned(self._state) if one.standing is RegionStanding.PAUSED]:
             raise RegionRefused(f"all regions have to agree on that, and {paused[0]} is paused: resume or remove it")
-        group, term = self.group, self.group.term
-        with under(Lead(term, lambda: group.leads and group.term == term)):
-            await self._until_agreed(realm.id, _TRIED_S_MAX)
-            await self.recall()
-            if realm.id in self.under_way or self._still(realm).closed:
-                raise Overloaded("it is closed while it gets another home or mode: ask again")
-            self.under_way.add(realm.id)
-            try:
-                await self.metadata.perform(replace(shown(self._still(realm)), closed=True))
-                await self._until_agreed(realm.id, _CLOSED_S_MAX)
-                self._still(realm)
-                await say()
-            finally:
-                await self._open(realm)
+        if realm.closed:
+            raise Overloaded(
+                "it is closed, for a region that takes it over, or by a command that was broken off: ask again when "
+                "`dwd geo ls` says that it is open, in two minutes at most"
+            )
+        await self._until_agreed(realm.id, _TRIED_S_MAX)
+        await self.recall(RECALLED_S_MAX)
+        closing = replace(shown(self._still(realm)), closed=True)
+        try:
+            await self.metadata.perform(closing)
+            await self._until_agreed(realm.id, _CLOSED_S_MAX)
+            if not self._still(realm).closed:
+                raise Overloaded("it was opened meanwhile, and nothing has changed: ask again")
+            await say()
+        finally:
+            await self._open(realm)
 
     def _still(self, before: RealmRecord) -> RealmRecord:
         """As it is now. Raises Overloaded: another region has taken it over, or had."""
@@ -83,7 +99,6 @@ class Agreeing:
         """Also when the command is interrupted. If it fails, the realm is another's, or the next leader opens it."""
         with trio.move_on_after(_ANSWER_S_MAX, shield=True), suppress(DwError):
             await self.metadata.perform(replace(shown(self._still(realm)), closed=False))
-        self.under_way.discard(realm.id)
 
     async def _until_agreed(self, realm: RealmId, seconds: float) -> None:
         hindrance, agreement = "no region has answered", None

@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from dwd.namespace import merging
-from dwd.namespace.commands import Shippable
+from dwd.namespace.commands import Shippable, StoreData
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.realms import is_changed_here, may_change
 from dwd.namespace.state import State
@@ -21,7 +21,10 @@ _LOOK_S: Final = 0.05
 
 
 async def when_open(state: State, operation: Shippable, *, may_forward: bool) -> Refused:
-    """What is to be said of a change that came to EROFS: ASK_ANEW as soon as it would not, or else NOT_AT_HOME."""
+    """What is to be said of a change that came to EROFS: ASK_ANEW as soon as it would not, or else NOT_AT_HOME.
+
+    Bytes are asked for anew also if it stays closed: `write` has taken them, and their mount keeps them until then.
+    """
     with trio.move_on_after(_WAIT_S_MAX):
         while (realm := may_change(state, merging.as_it_is_called(state, operation))) is not None:
             if not (realm.closed and is_changed_here(state, realm)):
@@ -29,4 +32,4 @@ async def when_open(state: State, operation: Shippable, *, may_forward: bool) ->
                 return ASK_ANEW if is_sent else NOT_AT_HOME
             await trio.sleep(_LOOK_S)
         return ASK_ANEW
-    return NOT_AT_HOME
+    return ASK_ANEW if isinstance(operation, StoreData) else NOT_AT_HOME

@@ -25,6 +25,7 @@ from dwd.namespace.region_commands import PutRealm, TakeMixture
 from dwd.namespace.state import State
 from dwd.ports import RegionCalls
 from dwd.services.metadata.snapshots import Snapshots
+from dwd.services.regions.agreeing import RECALLED_S_MAX
 from dwd.services.regions.inheriting import Heir
 from dwd.services.regions.promised_bytes import may_be_elsewhere
 from dwd.services.regions.region_descending import ask
@@ -33,6 +34,7 @@ from dwd.wire.region_messages import AskLeaves, CloseRealm, Leaves, RealmClosed
 
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 5.0
+_AGAIN_S: Final = 0.5
 _COMES_S_MAX: Final = 60.0  # refuse: we are too far behind to take over without a pause that users notice
 _MIXED: Final = (
     "the tree may be a mixture of two moments: files may be old or new, bytes that had not come cannot be read, and "
@@ -151,14 +153,24 @@ class Promotion:
         if standing := self._unfollowed(realm.home):  # its last changes would never come: nobody could write
             raise RegionRefused(f"it is {standing} here")
         if not self.dry_run:
-            request = CloseRealm(realm.id, realm.epoch)
-            return (await ask(self.calls, realm.home, request, RealmClosed, _ANSWER_S_MAX)).upto
+            return await self._ask_to_close(realm)
         there = await self._moment(realm.home)
         if isinstance(there, Moment) and realm.id not in there.realms:
             raise RegionRefused(f"region {realm.home} is not the home of realm {realm.id}")
         if not isinstance(there, Moment | NothingToDo):  # which says that it is being synced itself
             raise there
         return LogIndex(0)
+
+    async def _ask_to_close(self, realm: RealmRecord) -> LogIndex:
+        """Again while its home is busy: a mount there that caches alone takes seconds to give that up."""
+        request, deadline = CloseRealm(realm.id, realm.epoch), trio.current_time() + RECALLED_S_MAX
+        while True:
+            try:
+                return (await ask(self.calls, realm.home, request, RealmClosed, _ANSWER_S_MAX)).upto
+            except Overloaded:
+                if trio.current_time() >= deadline:
+                    raise
+            await trio.sleep(_AGAIN_S)
 
     async def _moment(self, region: RegionId) -> Moment | DwError:
         """Where another region stands, or why it does not say."""

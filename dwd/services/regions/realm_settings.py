@@ -95,7 +95,8 @@ class RealmSettings:
             said = wish()
             if fails_over is not None and may_fail_over(said) and len(said.voters) >= VOTERS_MIN:  # else it is refused
                 await self._introduce(said.voters)
-            await self._say(wish)
+            async with self.agreeing.turn():
+                await self._say(wish)
         now = self._realms.get(self.regions.metadata.state.inode(top.number).realm)
         if now is None:
             raise NothingToDo("this volume has no regions: `dwd region token create` makes it the first of a group")
@@ -129,7 +130,7 @@ class RealmSettings:
         """While the regions come to agree, the path may come to mean another directory."""
         said = wish()
         realm = self._concerned(said)
-        if not needs_agreement(realm, said):
+        if not (needs_agreement(realm, said) and self.regions.metadata.state.inode(said.root).is_directory):
             await self._put(said)
             return
 
@@ -219,6 +220,7 @@ class RealmSettings:
             epoch=realm.epoch,
             fails_over=bool(realm.voters),
             conflicts=self._conflicts(realm),
+            closed=realm.closed,
         )
 
     def _conflicts(self, realm: RealmRecord) -> str:
@@ -290,16 +292,20 @@ class RealmSettings:
     async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
         """Another region is about to take over: from now on nothing is taken here.
 
-        Raises RegionRefused: this region is not its home any more. Its record says who is.
+        Raises RegionRefused: this region is not its home any more, its record says who is; Overloaded: not now.
         """
-        await self.agreeing.recall()
+        if self.agreeing.is_busy:
+            raise Overloaded("its home is changing a mode or level, or handing a directory over: ask again")
+        async with self.agreeing.turn():
+            await self.agreeing.recall(_ANSWER_S_MAX / 2)  # who asks would take us for lost
+            return await self._close(sender, request)
+
+    async def _close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
         realm = self._realms.get(request.realm)
         if realm is None or (realm.home, realm.epoch) != (self.regions.me, request.epoch):
             raise RegionRefused(f"region {self.regions.me} is not the home of realm {request.realm}")
         if is_leased(realm):
             raise Overloaded("most regions decided who is its home, and do not know yet that they do not: ask again")
-        if realm.id in self.agreeing.under_way:
-            raise Overloaded("its home is giving it another mode, or setting a directory in it apart: ask again")
         if not realm.closed:
             _log.info("region %d takes over realm %d: nothing is changed in it here", sender, realm.id)
             await self._put(replace(shown(realm), closed=True))
@@ -309,13 +315,16 @@ class RealmSettings:
 
     async def open_again(self) -> None:
         """On the leader, now and then: what was closed for somebody who has not taken over."""
+        if self.agreeing.is_busy:
+            return
         now = trio.current_time()
         closed = {one.id for one in self._realms.values() if one.closed and one.root and one.home == self.regions.me}
         self._closed = {one: self._closed.get(one, now) for one in closed}
         for one, since in self._closed.items():
             if now - since > CLOSED_S_MAX:
                 _log.warning("nobody has taken over realm %d: it is open again", one)
-                await self._put(replace(shown(self._realms[one]), closed=False))
+                async with self.agreeing.turn():
+                    await self._put(replace(shown(self._realms[one]), closed=False))
 
 
 def _explained(refusal: NamespaceRefusal) -> DwError:

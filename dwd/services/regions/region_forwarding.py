@@ -5,6 +5,7 @@ change happens once, however often it is sent. Changes of one mount are sent in 
 own state: whoever asked for it reads what he wrote.
 """
 
+import errno
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import filterfalse

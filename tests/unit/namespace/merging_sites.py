@@ -368,15 +368,20 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
                 _merge(site, origin, upto, now)
                 if site.cursor(origin) != upto:
                     break  # something has to come first: it is broken off
-            case Transfer() if begun.cut is not None and _has_later_rows(site, step):
-                assert site.outcome(step, now) == Refused(errno.ESTALE)
+            case _ if not _is_logged(site, step, begun, now):
                 break
-            case Transfer(through=through) if through == EVERY_INODE and step.cut is not None:
-                outcome = site.outcome(step, now)  # a realm may have left that home meanwhile: it begins again
-                assert isinstance(outcome, Done) or outcome.number == errno.ESTALE, (step, outcome)
-            case _:
-                site.do(step, now)
     return told
+
+
+def _is_logged(site: Site, step: Transfer, begun: Begun, now: int) -> bool:
+    """A copy may be refused, and begins again: at its end, a realm may have left that home meanwhile."""
+    is_late = begun.cut is not None and _has_later_rows(site, step)
+    outcome = site.outcome(step, now)
+    if is_late or (isinstance(outcome, Refused) and step.through and step.cut is not None):
+        assert outcome == Refused(errno.ESTALE), (step, outcome)
+        return False
+    assert isinstance(outcome, Done), (step, outcome)
+    return True
 
 
 def _has_later_rows(site: Site, step: Transfer) -> bool:

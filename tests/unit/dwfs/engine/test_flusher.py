@@ -130,6 +130,29 @@ async def test_what_passes_costs_no_bytes(code: str, seconds: float, world: Worl
     assert world.stored(made.number) == b"content"
 
 
+@pytest.mark.parametrize("number", [errno.EROFS, errno.EAGAIN])
+async def test_files_that_have_come_to_two_realms_go_one_by_one(
+    number: int, world: World, autojump_clock: MockClock
+) -> None:
+    """Sent whole again, those that are taken would be laid over what others have written since."""
+    opened = [await world.open(name) for name in (b"one", b"two")]
+    world.client.failures.append(NamespaceRefusal(number))
+    for _, fh in opened:
+        await world.files.write(fh, 0, b"content")
+    await trio.sleep(10)
+    assert [len(files) for files, _, _ in world.client.stores] == [1, 1]
+    assert [world.stored(made.number) for made, _ in opened] == [b"content"] * 2
+
+
+async def test_bytes_wait_for_a_realm_that_stays_closed(world: World, autojump_clock: MockClock) -> None:
+    """Each such answer takes the daemon 25 s, and a realm is opened within two minutes."""
+    made, fh = await world.open()
+    world.client.failures.extend([NamespaceRefusal(errno.EAGAIN)] * 6)
+    await world.files.write(fh, 0, b"content")
+    await world.files.fsync(fh)
+    assert world.stored(made.number) == b"content"
+
+
 async def test_bricks_that_stay_away_are_not_waited_for_without_end(world: World, autojump_clock: MockClock) -> None:
     """What is dirty would fill the mount's memory, and nobody could write any more."""
     _, fh = await world.open()

@@ -66,5 +66,6 @@ def settings_of(volume: Volume, calls: RegionCalls) -> RealmSettings:
         return question(volume.state, lambda _: None)
 
     regions = regions_of(volume)
-    agreeing = Agreeing(regions.metadata, calls, cast("LeaderView", SimpleNamespace(term=1, leads=True)), nothing)
+    alone = cast("LeaderView", SimpleNamespace(term=1, leads=True))
+    agreeing = Agreeing(regions.metadata, calls, alone, lambda _: nothing())
     return RealmSettings(regions, calls, cast("Snapshots", SimpleNamespace(ask=ask)), agreeing)

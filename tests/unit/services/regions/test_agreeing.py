@@ -1,7 +1,7 @@
 """A realm gets another shape when all regions agree on it, and nobody is held up for one that is away (ADR 37)."""
 
 import errno
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container
 from contextlib import asynccontextmanager
 from itertools import permutations
 
@@ -12,9 +12,9 @@ from trio.testing import MockClock
 
 from dwd.model.errors import Overloaded, RegionRefused
 from dwd.model.ids import ROOT
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
 from dwd.namespace import outbox
-from dwd.namespace.commands import SetAttributes
+from dwd.namespace.commands import FileData, SetAttributes, StoreData
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.realms import shown
 from dwd.namespace.region_commands import PutRealm
@@ -22,14 +22,14 @@ from dwd.services.regions.closed_realms import ASK_ANEW, NOT_AT_HOME, when_open
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.wire.region_messages import CloseRealm
 from tests.unit.namespace.sites import ship, sync
-from tests.unit.services.regions.groups import settings_of
+from tests.unit.services.regions.groups import ONE, settings_of
 from tests.unit.services.regions.region_world import Region, running, three_sites
 
 _CHANGE = SetAttributes(ROOT, mode=0o700)
 
 
 @asynccontextmanager
-async def _promoted() -> AsyncIterator[tuple[Region, Region, Region, RealmSettings]]:
+async def _promoted(deaf: Container[RegionId] = ()) -> AsyncIterator[tuple[Region, Region, Region, RealmSettings]]:
     """The second has taken over, and all know it; each has what the others do a little later."""
     async with running(*three_sites(), level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
 
@@ -37,7 +37,7 @@ async def _promoted() -> AsyncIterator[tuple[Region, Region, Region, RealmSettin
             while True:
                 await trio.sleep(0.2)
                 for one, other in permutations(world.regions, 2):
-                    if world.reaches(one, other):
+                    if world.reaches(one, other) and one not in deaf:
                         ship(world.regions[other].site, world.regions[one].site)
 
         first, second, third = world.regions.values()
@@ -85,11 +85,30 @@ async def test_a_paused_region_is_not_waited_for(autojump_clock: MockClock) -> N
 
 async def test_another_home_is_found_out(autojump_clock: MockClock) -> None:
     """We have not heard of it yet."""
-    async with _promoted() as (_, home, third, settings):
+    deaf = set[RegionId]()
+    async with _promoted(deaf) as (_, home, third, settings):
         await third.take_over()
+        deaf.add(home.site.region)
         with pytest.raises(RegionRefused, match="three has taken it over"):
             await settings.set("/", "active-active")
         assert home.realm.mode is RealmMode.HOME
+
+
+async def test_the_former_home_is_waited_for(autojump_clock: MockClock) -> None:
+    """It takes itself for the home until it hears of the promotion."""
+    async with _promoted() as (_, _, third, _):
+        await third.take_over()
+        sync(third.site, third.world.regions[ONE].site)
+        assert (await settings_of(third.site, third.calls).set("/", "active-active")).realm.mode == "active-active"
+
+
+async def test_a_file_is_refused_at_once(autojump_clock: MockClock) -> None:
+    """Nobody is asked for what cannot be."""
+    async with _promoted() as (_, home, third, settings):
+        home.world.lost.add(third.site.region)
+        await home.make(b"file")
+        with pytest.raises(RegionRefused, match="no directory"):
+            await settings.set("/file", "active-active")
 
 
 async def _until_closed(region: Region) -> None:
@@ -111,7 +130,7 @@ async def test_it_is_opened_again(autojump_clock: MockClock, *, is_interrupted: 
             nursery.start_soon(say)
             await _until_closed(home)
             home.world.lost.add(third.site.region)
-            with pytest.raises(Overloaded, match="another mode"):
+            with pytest.raises(Overloaded, match="changing a mode"):
                 await settings.close(first.site.region, CloseRealm(ROOT_REALM, home.realm.epoch))
             if is_interrupted:
                 nursery.cancel_scope.cancel()
@@ -151,6 +170,7 @@ async def test_a_change_waits_until_it_is_open(autojump_clock: MockClock) -> Non
         assert autojump_clock.current_time() == began
         assert await when_open(home.site.state, _CHANGE, may_forward=True) == NOT_AT_HOME
         assert autojump_clock.current_time() - began == pytest.approx(25)
+        assert await when_open(home.site.state, StoreData(None, (FileData(ROOT),)), may_forward=True) == ASK_ANEW
 
         async def open_later() -> None:
             await trio.sleep(3)
