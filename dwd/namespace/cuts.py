@@ -38,6 +38,7 @@ from dwd.namespace.commands import Transfer
 from dwd.namespace.outcomes import Done
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.region_commands import Confirm, CopyAnew, Cut, PutOffCopy
+from dwd.namespace.sessions import WITH_TURNS, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.store_layered import LayeredStore
 
@@ -273,6 +274,8 @@ def end(state: State, op: Transfer, home: RegionRecord) -> None:
     copied, upto = _merging_of(state, op.region), dict(_settled(op))
     region_rows.put_region(state, replace(home, merging=True, basis=((op.region, op.upto),), copied=()))
     homes, had = {one.home for one in region_rows.realms(state).values()}, taking_over.seen(state)
+    if all_apply_as(state, WITH_TURNS):  # any may have become one by a word that the copy's home has not taken in
+        homes |= {one.id for one in others(state)}
     for one in [one for one in region_rows.regions(state) if one.id != state.volume.region]:
         merged = dict(one.merged) | dict.fromkeys(copied, upto.get(one.id, LogIndex(0)))
         now = replace(one, changed=state.index, merged=tuple(sorted(merged.items())))

@@ -368,8 +368,9 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
                 _merge(site, origin, upto, now)
                 if site.cursor(origin) != upto:
                     break  # something has to come first: it is broken off
-            case _ if not _is_logged(site, step, begun, now):
-                break
+            case _:
+                if not _is_logged(site, step, begun, now):
+                    break
     return told
 
 
