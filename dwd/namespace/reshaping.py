@@ -63,6 +63,11 @@ class Agreement:
         if region.id not in self._last:
             self._last[region.id], self._all_here = position.get(region.id, LogIndex(0)), None
 
+    @property
+    def awaits_words(self) -> bool:
+        """Whether all has come, and has to be settled: on an idle volume that may need words that nobody owes."""
+        return self._all_here is not None
+
     def hindrance(self, state: State) -> str:
         """What is waited for; empty: all agree."""
         others = concerned(state)

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from dwd.model.errors import NothingToDo, RegionRefused
 from dwd.model.ids import LogIndex
 from dwd.model.region import RealmMode
-from dwd.namespace import comparing, merging, realms, region_rows, reshaping
+from dwd.namespace import comparing, cuts, merging, realms, region_rows, reshaping
 from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import PutRealm
+from dwd.namespace.region_commands import Confirm, PutRealm
 from tests.properties import test_copying
 from tests.unit.namespace.merging_histories import Choose, entries_of
 from tests.unit.namespace.merging_sites import Site
@@ -120,7 +120,10 @@ class _Reshaping(test_copying.Copying):
         try:
             comparing.moment(state, wish.home.number)
             for one in reshaping.concerned(state):
-                wish.agreement.hear(state, one, comparing.moment(wish.home.group[one.id].state, one.id))
+                other = wish.home.group[one.id]
+                if wish.agreement.awaits_words and cuts.says_word(other.state):
+                    other.do(Confirm(), self.now)
+                wish.agreement.hear(state, one, comparing.moment(other.state, one.id))
         except (NothingToDo, RegionRefused):
             return False
         return not wish.agreement.hindrance(state)

@@ -25,7 +25,7 @@ from dwd.services.consensus.lead import Lead, under
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.routing import LeaderView
 from dwd.services.regions.region_descending import ask
-from dwd.wire.region_messages import AskLeaves, Leaves
+from dwd.wire.region_messages import AskLeaves, AskRegions, KnownRegions, Leaves
 
 _log = logging.getLogger("dwd")
 _TRIED_S_MAX: Final = 12.0  # refuse
@@ -104,7 +104,7 @@ class Agreeing:
         hindrance, agreement = "no region has answered", None
         with trio.move_on_after(seconds):
             while True:
-                answers = await self._moments()
+                answers = await self._moments(with_words=agreement is not None and agreement.awaits_words)
                 own = answers.pop(self._state.volume.region)
                 if agreement is None and isinstance(own, Moment):
                     agreement = reshaping.Agreement(realm, dict(own.position)[self._state.volume.region])
@@ -127,7 +127,7 @@ class Agreeing:
             agreement.hear(self._state, one, answer)
         return agreement.hindrance(self._state)
 
-    async def _moments(self) -> dict[RegionId, Moment | DwError]:
+    async def _moments(self, *, with_words: bool) -> dict[RegionId, Moment | DwError]:
         """Where each region stands, this one too, or why it does not say."""
         answers: dict[RegionId, Moment | DwError] = {}
         me = self._state.volume.region
@@ -137,6 +137,8 @@ class Agreeing:
                 if region == me:
                     answers[me] = comparing.moment(self._state, me)
                 else:
+                    if with_words:
+                        await ask(self.calls, region, AskRegions((), awaits_cut=True), KnownRegions, _ANSWER_S_MAX)
                     leaves = await ask(self.calls, region, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
                     answers[region] = leaves.look.moment
             except DwError as failure:
