@@ -1,7 +1,7 @@
 """Beside an older node a command leaves the rows that it left there: else replicas of one region would differ.
 
 The logs are of regions in drawn histories, with promotions and copies of active-active realms, as the code of
-`daemon 8` applied them. Each line: the digest of all rows behind each command, then the commands.
+`daemon 8` and `daemon 9` applied them. Each line: the digest of all rows behind each command, then the commands.
 """
 
 from pathlib import Path
@@ -17,13 +17,18 @@ from dwd.namespace.commands import decode_command
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 
-_LINES: Final = (Path(__file__).parents[2] / "golden/logs_of_daemon_8.txt").read_text(encoding="ascii").splitlines()
+_GOLDEN: Final = Path(__file__).parents[2] / "golden"
+_LOGS: Final = [
+    (f"daemon {version}", line)
+    for version in (8, 9)
+    for line in (_GOLDEN / f"logs_of_daemon_{version}.txt").read_text(encoding="ascii").splitlines()
+]
 
 
-@pytest.mark.parametrize("line", _LINES, ids=range(len(_LINES)))
-def test_rows_are_as_an_older_node_has_them(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("label", "line"), _LOGS, ids=range(len(_LOGS)))
+def test_rows_are_as_an_older_node_has_them(label: str, line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that is newer is behind a gate."""
-    monkeypatch.setattr(sessions, "all_nodes_are", lambda _, knowing: "daemon 8" in knowing)
+    monkeypatch.setattr(sessions, "all_nodes_are", lambda _, knowing: label in knowing)
     expected, *commands = line.split()
     state, digest = State(MemoryStore()), blake3()
     for index, raw in enumerate(commands, 1):
