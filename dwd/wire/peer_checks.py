@@ -69,7 +69,7 @@ def check_region_reply(reply: PeerReply) -> None:
             for entry in reply.entries:
                 _check_shipped(entry)
         case SyncAnswer(portion=portion):
-            _check_numbers(replace(portion, files=()))
+            _check_numbers((reply.weight, replace(portion, files=())))
             for file in portion.files:
                 _check_numbers(replace(file, inode=_timeless(file.inode)))
         case ChangedThere(outcome=Done() as done):

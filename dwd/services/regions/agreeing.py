@@ -6,7 +6,7 @@ All of it counts under one lead. The next leader does not know why the realm is 
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Final
 
 import attrs
@@ -54,7 +54,8 @@ class Agreeing:
     async def turn(self) -> AsyncIterator[None]:
         """To say something of a realm: each such command repeats all of it, and would undo another on its way."""
         group, term = self.group, self.group.term
-        with under(Lead(term, lambda: group.leads and group.term == term)):
+        lead = Lead(term, lambda: group.leads and group.term == term)
+        with under(lead) if group.leads else nullcontext():  # beside older nodes a follower closes, too
             async with self._turn:
                 yield
 

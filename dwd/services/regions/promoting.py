@@ -14,12 +14,12 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import DwError, NothingToDo, Overloaded, RegionRefused
+from dwd.model.errors import DwError, NothingToDo, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import GeoLevel, RegionId, RegionStanding
 from dwd.namespace import missing, mixtures, region_rows, taking_over
 from dwd.namespace.comparing import Moment
-from dwd.namespace.realms import is_mixture, shown
+from dwd.namespace.realms import is_leased, is_mixture, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm, TakeMixture
 from dwd.namespace.state import State
@@ -167,10 +167,15 @@ class Promotion:
         while True:
             try:
                 return (await ask(self.calls, realm.home, request, RealmClosed, _ANSWER_S_MAX)).upto
-            except Overloaded:
-                if trio.current_time() >= deadline:
+            except Overloaded as refusal:
+                if trio.current_time() < deadline:
+                    await trio.sleep(_AGAIN_S)
+                elif is_leased(realm):
                     raise
-            await trio.sleep(_AGAIN_S)
+                elif self.force:
+                    raise Unreachable(f"it stays busy ({refusal})") from refusal
+                else:
+                    raise Overloaded(f"{refusal}. If that does not end, --force takes over without it") from refusal
 
     async def _moment(self, region: RegionId) -> Moment | DwError:
         """Where another region stands, or why it does not say."""

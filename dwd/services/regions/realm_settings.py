@@ -15,7 +15,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused
+from dwd.model.errors import DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused, Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
@@ -292,13 +292,18 @@ class RealmSettings:
     async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
         """Another region is about to take over: from now on nothing is taken here.
 
-        Raises RegionRefused: this region is not its home any more, its record says who is; Overloaded: not now.
+        Raises:
+            RegionRefused: this region is not its home any more. Its record says who is.
+            Overloaded: not now.
+            Unreachable: the log takes nothing.
         """
         if self.agreeing.is_busy:
             raise Overloaded("its home is changing a mode or level, or handing a directory over: ask again")
         async with self.agreeing.turn():
             await self.agreeing.recall(_ANSWER_S_MAX / 2)  # who asks would take us for lost
-            return await self._close(sender, request)
+            with trio.move_on_after(_ANSWER_S_MAX):
+                return await self._close(sender, request)
+        raise Unreachable("its home cannot log anything")
 
     async def _close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
         realm = self._realms.get(request.realm)

@@ -23,7 +23,7 @@ from dwd.namespace import comparing, merkle, region_rows
 from dwd.namespace.comparing import Look, Moment, Verdict
 from dwd.namespace.merkle import Descent
 from dwd.namespace.region_commands import CopyAnew
-from dwd.namespace.sessions import WITH_CUTS, all_nodes_are
+from dwd.namespace.sessions import WITH_CUTS, all_apply_as
 from dwd.ports import RegionCalls
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.snapshots import Snapshots
@@ -101,7 +101,7 @@ class Comparing:
         return f"{told}: ours are kept in `unshipped`; all of that home are read-only here until they have come anew"
 
     async def _copy_anew(self, region: RegionId, verdict: Verdict) -> None:
-        if not all_nodes_are(self.metadata.state, WITH_CUTS):
+        if not all_apply_as(self.metadata.state, WITH_CUTS):
             raise NothingToDo("a node of this region is too old to copy them exactly: start it with this version")
         if len(verdict.differing) + verdict.left_out >= merkle.FOUND_MAX:
             raise NothingToDo("more may differ than was found: save what is right here, and let this region join anew")

@@ -26,7 +26,7 @@ from dwd.model.segment import Segment
 from dwd.namespace import cuts, merge_rows, merging, region_rows, strays
 from dwd.namespace.commands import FileData, StoreData, Transfer
 from dwd.namespace.region_commands import PutOffCopy
-from dwd.namespace.sessions import WITH_CUTS, WITH_TURNS, all_nodes_are
+from dwd.namespace.sessions import WITH_CUTS, WITH_TURNS, all_apply_as, all_nodes_are
 from dwd.namespace.sync_messages import Portion, Wanted
 from dwd.namespace.sync_receiving import AS_A_COPY, Answer, Differing, Fetch, Merge, Step, catch_up, opening
 from dwd.services.regions.region_descending import ask
@@ -120,6 +120,8 @@ class RegionSyncer:
         await self._until_unhindered()
         copied = merging.copied_from(self._metadata.state)
         wants_cut = self._way.region in copied and all_nodes_are(self._metadata.state, WITH_CUTS)
+        if wants_cut and not all_apply_as(self._metadata.state, WITH_CUTS):
+            raise NothingToDo("the nodes of this region are of two versions: a copy begins when all are of one")
         begun = await self._ask(BeginSync(wants_cut), SyncBegun)
         first = opening(self._metadata.state, self._way.region, begun.begun)  # a refusal costs no descent
         if self._way.region in copied:

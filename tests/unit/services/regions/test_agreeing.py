@@ -4,13 +4,14 @@ import errno
 from collections.abc import AsyncIterator, Container
 from contextlib import asynccontextmanager
 from itertools import permutations
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.model.errors import Overloaded, RegionRefused
+from dwd.model.errors import Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
 from dwd.namespace import outbox
@@ -18,6 +19,8 @@ from dwd.namespace.commands import FileData, SetAttributes, StoreData
 from dwd.namespace.outcomes import Refused
 from dwd.namespace.realms import shown
 from dwd.namespace.region_commands import PutRealm
+from dwd.services.consensus.lead import ANYBODYS, deciding_term
+from dwd.services.regions.agreeing import Agreeing
 from dwd.services.regions.closed_realms import ASK_ANEW, NOT_AT_HOME, when_open
 from dwd.services.regions.realm_settings import RealmSettings
 from dwd.wire.region_messages import CloseRealm
@@ -157,6 +160,39 @@ async def test_a_closed_realm_is_taken_from_a_silent_home_by_force(autojump_cloc
             await there.promote("", "", force=False, dry_run=False)
         await there.promote("", "", force=True, dry_run=False)
         assert (first.realm.home, first.realm.closed) == (first.site.region, False)
+
+
+async def test_a_home_that_stays_busy_is_replaced_by_force(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may be half alive for ever."""
+    monkeypatch.setattr(RealmSettings, "close", AsyncMock(side_effect=Overloaded("not now")))
+    async with _promoted() as (first, _, _, _):
+        there = settings_of(first.site, first.calls)
+        with pytest.raises(Overloaded, match="--force"):
+            await there.promote("", "", force=False, dry_run=False)
+        assert "stays busy" in (await there.promote("", "", force=True, dry_run=False)).warning
+
+
+async def test_a_home_that_logs_nothing_says_so(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each time: it does not keep the turn."""
+
+    async def never(_: object) -> None:
+        await trio.sleep_forever()
+
+    async with _promoted() as (first, home, _, settings):
+        monkeypatch.setattr(settings.regions.metadata, "perform", never)
+        for _ in range(2):
+            with pytest.raises(Unreachable):
+                await settings.close(first.site.region, CloseRealm(ROOT_REALM, home.realm.epoch))
+
+
+@pytest.mark.parametrize(("leads", "term"), [(True, 1), (False, ANYBODYS)])
+async def test_only_a_leader_decides_as_such(term: int, *, leads: bool) -> None:
+    """What a follower decided under a lead would never be sent."""
+    agreeing = Agreeing(Mock(), Mock(), Mock(term=1, leads=leads), AsyncMock())
+    async with agreeing.turn():
+        assert deciding_term() == term
 
 
 async def test_a_change_waits_until_it_is_open(autojump_clock: MockClock) -> None:
