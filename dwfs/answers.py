@@ -31,7 +31,7 @@ def expect(reply: Reply, kind: type[_Expected]) -> _Expected:
 
 
 def is_to_be_asked_anew(error: DwError) -> bool:
-    """Whether a change was declined while its directory was closed among regions, which is over (ADR 37)."""
+    """Whether a change was declined while its directory was closed among regions: it has not happened (ADR 37)."""
     return isinstance(error, NamespaceRefusal) and error.number == errno.EAGAIN
 
 

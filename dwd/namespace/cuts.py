@@ -302,7 +302,7 @@ def _cursor(state: State, region: RegionRecord, copied: set[RealmId]) -> LogInde
 
 
 def others(state: State) -> list[RegionRecord]:
-    """The regions whose words a cut needs."""
+    """The regions whose words a cut needs, or an agreement: all others with data."""
     return [one for one in region_rows.regions(state) if one.has_data and one.id != state.volume.region]
 
 

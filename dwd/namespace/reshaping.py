@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import LogIndex
 from dwd.model.region import RealmId, RealmMode, RegionId
-from dwd.namespace import keys, region_rows
+from dwd.namespace import cuts, keys
 from dwd.namespace.comparing import Moment
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord, RegionRecord
@@ -36,11 +36,6 @@ def for_joiner(realm: RealmRecord) -> PutRealm:
     Nothing else would say that its changes are merged for good. Its mode comes with the first word of its home.
     """
     return replace(shown(realm), mode=RealmMode.ACTIVE_ACTIVE) if realm.merges else shown(realm)
-
-
-def concerned(state: State) -> list[RegionRecord]:
-    """Who has to agree: a witness has no files, and becomes no home."""
-    return [one for one in region_rows.regions(state) if one.has_data and one.id != state.volume.region]
 
 
 @attrs.define(eq=False)
@@ -70,7 +65,7 @@ class Agreement:
 
     def hindrance(self, state: State) -> str:
         """What is waited for; empty: all agree."""
-        others = concerned(state)
+        others = cuts.others(state)
         if deaf := [one.name for one in others if one.id not in self._last]:
             return f"region {deaf[0]} has not heard of it"
         for one in others:

@@ -119,7 +119,7 @@ class _Reshaping(test_copying.Copying):
         state = wish.home.state
         try:
             comparing.moment(state, wish.home.number)
-            for one in reshaping.concerned(state):
+            for one in cuts.others(state):
                 other = wish.home.group[one.id]
                 if wish.agreement.awaits_words and cuts.says_word(other.state):
                     other.do(Confirm(), self.now)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dwd.model.errors import DwError, Overloaded, RegionRefused
 from dwd.model.region import RealmId, RegionId, RegionStanding
-from dwd.namespace import comparing, region_rows, reshaping
+from dwd.namespace import comparing, cuts, region_rows, reshaping
 from dwd.namespace.comparing import Moment
 from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
@@ -70,7 +70,7 @@ class Agreeing:
             RegionRefused: a region is paused, or is its home.
             Overloaded: one does not answer or keep up, or the realm is closed for something else.
         """
-        if paused := [one.name for one in reshaping.concerned(self._state) if one.standing is RegionStanding.PAUSED]:
+        if paused := [one.name for one in cuts.others(self._state) if one.standing is RegionStanding.PAUSED]:
             raise RegionRefused(f"all regions have to agree on that, and {paused[0]} is paused: resume or remove it")
         if realm.closed:
             raise Overloaded(
@@ -121,7 +121,7 @@ class Agreeing:
         )
 
     def _hindrance(self, agreement: reshaping.Agreement, answers: dict[RegionId, Moment | DwError]) -> str:
-        for one in reshaping.concerned(self._state):
+        for one in cuts.others(self._state):
             answer = answers.get(one.id, Overloaded("it has just joined"))
             if isinstance(answer, DwError):
                 return f"region {one.name}: {answer}"
@@ -146,6 +146,6 @@ class Agreeing:
                 answers[region] = failure
 
         async with trio.open_nursery() as nursery:
-            for region in (me, *(one.id for one in reshaping.concerned(self._state))):
+            for region in (me, *(one.id for one in cuts.others(self._state))):
                 nursery.start_soon(hear, region)
         return answers
