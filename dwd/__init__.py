@@ -1,4 +1,4 @@
-"""The storage daemon: one trio process a node, which owns everything durable.
+"""The storage daemon: one trio process per node, which owns all durable state.
 
-Start at docs/ARCHITECTURE.md; the layers and what each may import are in pyproject.toml.
+Start with docs/ARCHITECTURE.md. The layers and their import rules are defined in pyproject.toml.
 """

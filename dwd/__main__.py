@@ -1,4 +1,4 @@
-"""The command `dwd`, and `python -m dwd`."""
+"""Entry point for `dwd` and `python -m dwd`."""
 
 import sys
 

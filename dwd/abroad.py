@@ -1,4 +1,4 @@
-"""What of a node has to do with other regions, connected."""
+"""Wiring of a node's geo-replication services."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
@@ -52,7 +52,7 @@ from dwd.serving_regions import RegionVerbs
 
 @attrs.frozen
 class Abroad:
-    """What has to do with other regions."""
+    """The geo-replication services of one node."""
 
     regions: Regions
     news: RegionNews
@@ -76,16 +76,16 @@ class Abroad:
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
-        """What runs where the group is led."""
+        """Tasks that run only on the leader."""
         return self.news.run, self.replicating.run, self.fail_over.run_leading, self.comparing.run
 
     @property
     def on_applied(self) -> Sequence[Callable[[Command, Outcome], None]]:
-        """Who looks at each command."""
+        """Callbacks invoked for each applied command."""
         return self.feeding.applied, self.forwarding.applied, self.levels.applied, self.fail_over.applied
 
     async def run(self) -> None:
-        """What runs on every node."""
+        """Run the tasks that every node runs, whether or not it is the leader."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.telling.run)
             nursery.start_soon(self.fail_over.run)
@@ -93,12 +93,12 @@ class Abroad:
 
     @property
     def at_verbs(self) -> RegionVerbs:
-        """What answers the verbs about regions."""
+        """The handlers for region admin commands."""
         return RegionVerbs(self.regions, self.lag, self.replicating, self.comparing, self.realms, self.conflicts)
 
     @property
     def services(self) -> RegionServices:
-        """What nodes of other regions reach."""
+        """The services exposed to nodes in remote regions."""
         return RegionServices(
             known=self.news.who_calls,
             feed=self.feeding.feed,
@@ -123,13 +123,13 @@ class Abroad:
         )
 
     def changed(self) -> None:
-        """The table of regions says something else."""
+        """Notify the services that the region table has changed."""
         self.news.changed()
         self.replicating.changed()
         self.fail_over.changed()
 
 
-def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each once
+def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     identity: VolumeIdentity,
     consensus: Consensus,
     peering: Peering,
@@ -142,7 +142,7 @@ def connect_regions(  # noqa: PLR0913, PLR0917 - the services of a node, each on
     open_snapshot: Callable[[], AbstractContextManager[Store]],
     target: LagTarget,
 ) -> Abroad:
-    """Nothing runs yet."""
+    """Construct and connect the geo-replication services without starting them."""
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.ask_to_enter)
     reader = FileReader(metadata.state, segments)
     strays = StrayKeeping(snapshots, SalvagingReader(metadata.state, segments), metadata.state, kept)

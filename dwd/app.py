@@ -1,4 +1,4 @@
-"""What the commands run: the daemon with its sockets, and fsck of a volume that no daemon serves."""
+"""Top-level runners for the daemon and for offline fsck."""
 
 import gc
 import logging
@@ -43,17 +43,21 @@ from dwd.wire.reports import FsckReport
 from dwd.wire.verb import AuditClass
 
 _log = logging.getLogger("dwd")
-_TOLD_AFTER_S = 5.0  # by then it has seen the bricks of the others
+_TOLD_AFTER_S = 5.0  # long enough to discover the bricks of other nodes
 _TOLD_EVERY_S = 5.0
-_YOUNG_OBJECTS_MAX = 8000  # until the collector looks; at Python's 700 it looks at every request that is under way
+_YOUNG_OBJECTS_MAX = 8000  # GC threshold; Python's default of 700 keeps rescanning in-flight requests
 
 
 def serve(options: ServeOptions) -> int:
-    """Run the daemon until it is told to stop; the exit code. Raises BadConfig: this Python cannot."""
+    """Run the daemon until it is asked to stop, and return the exit code.
+
+    Raises:
+        BadConfig: this Python build lacks `os.memfd_create`.
+    """
     if not hasattr(os, "memfd_create"):
         raise BadConfig(
-            f"{sys.executable} was built for a C library without memfd_create, as those of conda are: "
-            "install dwfs with the Python of your distribution"
+            f"{sys.executable} was built against a C library without memfd_create, as conda builds are; install "
+            "dwfs with your distribution's Python"
         )
     start_logging(options.log_format or "console")
     keep_freed_memory()
@@ -65,15 +69,15 @@ def serve(options: ServeOptions) -> int:
 
 
 def offline_fsck(options: ServeOptions, request: verbs.FsckRequest, show: Callable[[Progress], None]) -> FsckReport:
-    """Check a volume that no daemon serves, in this process.
+    """Run fsck in this process on a volume whose daemon is not running.
 
     Raises:
-        BadConfig: there is none in the data folder.
-        Unreachable: no node of its cluster leads.
-        Refusal, Fault: it cannot be opened.
+        BadConfig: the data directory contains no volume.
+        Unreachable: the cluster has no leader.
+        Refusal, Fault: the volume cannot be opened.
     """
     if find_volume(options.data, options.brick_paths) is None:
-        raise BadConfig(f"data folder {options.data} holds no volume: name one that does with --data")
+        raise BadConfig(f"data directory {options.data} contains no volume; specify another directory with --data")
     shown: list[Progress] = []
 
     def show_and_note(progress: Progress) -> None:
@@ -100,12 +104,12 @@ def offline_fsck(options: ServeOptions, request: verbs.FsckRequest, show: Callab
 
 
 def read_identity(data: Path) -> VolumeIdentity | None:
-    """The volume in a data folder; None if it holds none. Raises Fault, Refusal."""
+    """Return the identity of the volume in a data directory, or None if it has none. Raises Fault, Refusal."""
     return data_folder.read_identity(data) if data.is_dir() else None
 
 
 def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The one failure that the caller can name, or the group: then it is a bug."""
+    """Return the first `DwError` in the group, or the group itself if it contains anything else (a bug)."""
     known = group.subgroup(DwError)
     other = group.split(DwError)[1]
     if known is None or other is not None:
@@ -118,10 +122,11 @@ def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 async def _serve(options: ServeOptions) -> None:
     async with open_node(options, existing=options.existing) as node, AsyncExitStack() as stack:
-        gc.freeze()  # what is there by now stays: the collector need not look at all of it time and again
+        gc.freeze()  # startup objects are permanent, so exclude them from garbage collection
         gc.set_threshold(_YOUNG_OBJECTS_MAX)
         stop = trio.Event()
-        # Before anybody can see that it serves: who then tells it to stop must find it listening.
+        # Install the signal handlers before opening the sockets, so a client that sees the daemon running can stop it
+        # cleanly.
         signals = stack.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
         folder = options.data
         admin = await stack.enter_async_context(open_listener(folder, ADMIN_SOCKET, options.admin_group))
@@ -146,7 +151,7 @@ async def _serve(options: ServeOptions) -> None:
             nursery.start_soon(_tell_problems, node)
             nursery.start_soon(_give_back_memory)
             if options.trace_endpoint is not None:
-                from dwd.adapters.otlp_http import send_spans  # noqa: PLC0415 - most daemons trace nothing
+                from dwd.adapters.otlp_http import send_spans  # noqa: PLC0415  # most daemons run without tracing
 
                 nursery.start_soon(node.tracing.run, partial(send_spans, parse_endpoint(options.trace_endpoint)))
             await nursery.start(_observe, node, options)
@@ -162,7 +167,7 @@ async def _serve(options: ServeOptions) -> None:
 async def _observe(
     node: Node, options: ServeOptions, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Let others watch this node; that they cannot is no reason to serve no files."""
+    """Serve metrics and the web dashboard. A failure is logged and does not stop file service."""
     if options.metrics_listen == NOWHERE:
         task_status.started()
         return
@@ -186,13 +191,13 @@ async def _observe(
             await serve_http(listener, observation.answer, {LOGIN_PATH})
     except DwError as failure:
         administration.metrics_problem = str(failure)
-        _log.warning("no metrics are served: %s", failure)
+        _log.warning("cannot serve metrics: %s", failure)
         task_status.started()
 
 
 def _securing(node: Node, options: ServeOptions) -> Securing:
-    """Mutual TLS. Blocks. Raises BadConfig, CorruptIdentity: this node has no certificates."""
-    from dwd.adapters.metrics_tls import MetricsTls  # noqa: PLC0415 - a library for certificates is loaded
+    """Set up mutual TLS. Blocks. Raises BadConfig or CorruptIdentity if this node has no certificates."""
+    from dwd.adapters.metrics_tls import MetricsTls  # noqa: PLC0415  # loads the cryptography library
 
     return MetricsTls(options.data, node.identity.volume, SystemClock()).secure
 
@@ -203,7 +208,10 @@ def _dashboard(node: Node) -> Dashboard:
 
 
 async def _tell_problems(node: Node) -> None:
-    """Log them as they come and go, those of the start too: of a node that has others, once it can serve."""
+    """Log health problems as they appear and clear, including those present at startup.
+
+    A cluster member starts logging them only once it can serve.
+    """
     await node.mounts.loaded.wait()
     if not node.consensus.alone:
         await trio.sleep(_TOLD_AFTER_S)
@@ -212,8 +220,8 @@ async def _tell_problems(node: Node) -> None:
         for symptom in come:
             _log.warning("%s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
         for symptom in gone:
-            _log.info("over: %s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
-        await next_beat(_TOLD_EVERY_S)  # with health's own look
+            _log.info("resolved: %s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
+        await next_beat(_TOLD_EVERY_S)  # aligned with the periodic health check
 
 
 async def _give_back_memory() -> None:

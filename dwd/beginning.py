@@ -1,7 +1,7 @@
-"""What a node does before it serves mounts: its volume, its epoch, its bricks, and who was mounted before.
+"""Node startup: create the volume, begin an epoch, register bricks and load earlier mount sessions.
 
-A node that is alone does it while it is opened. One of several needs a leader for it: it is a task then, and mounts
-wait.
+A standalone node does this while it is being opened. A member of a multi-node cluster needs a leader, so it runs
+startup as a task and mounts wait for it.
 """
 
 import os
@@ -36,29 +36,29 @@ _ROOT_MODE: Final = 0o755
 
 @attrs.define(eq=False)
 class Beginning:
-    """Of one start of the daemon."""
+    """The startup sequence for one run of the daemon."""
 
     metadata: Metadata
     places: BrickPlaces
     bricks: Bricks
-    here: Mapping[BrickId, BrickDirectory]  # open; those that are not attached are to be registered
+    here: Mapping[BrickId, BrickDirectory]  # open bricks; unattached ones still need registering
     mounts: Mounts
     space: SpaceKeeper
-    announce: Callable[[], Awaitable[None]]  # this node's own record
+    announce: Callable[[], Awaitable[None]]  # publishes this node's own record
 
     async def perform(self, *, in_cluster: bool) -> None:
-        """Returns when this node may serve; in a cluster that takes a leader."""
+        """Run startup and return when this node can serve. In a cluster this requires a leader."""
         node = self.places.identity.node
         if in_cluster:
             await self._open_session()
         if not self.metadata.state.exists:
-            invariant(node == FIRST_NODE, "K5", "a node that joined has the state of those who were there")
+            invariant(node == FIRST_NODE, "K5", "a joined node must have the cluster's existing state")
             seed = secrets.randbits(_SEED_BITS)
             await self.metadata.perform(MakeVolume(seed, os.geteuid(), os.getegid(), _ROOT_MODE))
         if in_cluster:
             await self.announce()
         await self.metadata.begin_epoch(node)
-        await self.metadata.barrier()  # an epoch must never be given out twice, not even by a power cut
+        await self.metadata.barrier()  # an epoch must never be reused, even after a power failure
         for place in self.places.identity.bricks:
             await self._register(place)
         await self.settle_domains()
@@ -67,7 +67,7 @@ class Beginning:
         self.mounts.load()
 
     async def enter_cluster(self) -> None:
-        """This node, which serves already, has become one of a cluster."""
+        """Open a session and publish this node's record after the running node becomes a cluster member."""
         await self._open_session()
         await self.announce()
 
@@ -76,7 +76,7 @@ class Beginning:
         await self.metadata.open_session(session, self.places.identity.node)
 
     def attach(self) -> None:
-        """Take the bricks of this node that have records into the set, here or not."""
+        """Add this node's registered bricks to the brick set, whether or not they could be opened."""
         known = self.bricks.records()
         for place in self.places.identity.bricks:
             record = self.metadata.state.find_brick(place.id)
@@ -90,19 +90,23 @@ class Beginning:
         if brick is not None and record.uuid in {b"", brick.uuid}:
             self.bricks.attach(brick, record, reopen)
         else:
-            what = "could not be opened at the start" if brick is None else "is another folder made for this brick"
+            what = (
+                "could not be opened at startup"
+                if brick is None
+                else "has this brick's id but is not the registered directory"
+            )
             self.bricks.expect(record, reopen, f"{path} {what}")
 
     async def _register(self, place: BrickPlace) -> None:
-        """The first opening makes a brick's record."""
+        """Create a brick's record the first time the brick is opened."""
         await change_record(self.metadata, lambda: self._registration(place.id))
         record = self.metadata.state.find_brick(place.id)
         invariant(record is not None, "K1", place)
-        if record is None or record.standing is Standing.REMOVED:  # what a crash in the midst of removing leaves
+        if record is None or record.standing is Standing.REMOVED:  # left by a crash during removal
             await trio.to_thread.run_sync(self.places.drop_place, place.id)
 
     def _registration(self, number: BrickId) -> PutBrick | None:
-        """What is not known of a brick yet; how one stands that is known is not changed by a start."""
+        """Return the command that completes a brick's record, if needed. Never changes its admin state."""
         brick = self.here.get(number)
         uuid = b"" if brick is None else brick.uuid
         known = self.metadata.state.find_brick(number)
@@ -114,18 +118,18 @@ class Beginning:
         return put(replace(known, uuid=uuid))
 
     def _domain(self) -> str:
-        """Of this node, as its record says; of a node that is alone there may be none."""
+        """Return this node's failure domain: from its record, or the default if it has none (standalone)."""
         node = self.places.identity.node
         record = self.metadata.state.find_node(node)
         return default_domain(node).text if record is None else record.domain.text
 
     async def settle_domains(self) -> None:
-        """Bricks of which nobody said where they stand are where their node is, also since it has a name."""
+        """Move bricks that have the default failure domain into their node's current domain."""
         for one in list(self.metadata.state.bricks()):
             await change_record(self.metadata, partial(self._settlement, one.id))
 
     def _settlement(self, number: BrickId) -> PutBrick | None:
-        """Where one stands of which nobody has said it; None: it was said, or is so."""
+        """Return the command that gives a brick its node's domain, or None if it is explicit or already correct."""
         node, domain = self.places.identity.node, self._domain()
         unsaid = default_domain(node).text
         one = self.metadata.state.find_brick(number)

@@ -1,8 +1,8 @@
-"""`dwd debug bundle`: one file with what a bug report needs, whether or not the daemon lives, answers or exists.
+"""`dwd debug bundle`: a support bundle that can be created even if the daemon is hung or not running.
 
-Rules: whatever may hang is done by children that get a bounded time and size; what they cannot say is listed as
-missing. No content of a volume is in it, and no secret: where those cannot be read, and so not be recognised, no log is
-packed either. Nothing on the node is changed.
+Anything that could hang runs in a child process with time and output limits, and whatever a child fails to collect is
+listed as missing. The bundle contains no volume data and no secrets. If the secrets cannot be read, they cannot be
+redacted, so the logs are omitted as well. Nothing on the node is modified.
 """
 
 import io
@@ -42,13 +42,13 @@ from dwd.wire.verbs_protection import HEAL_STATUS, SCRUB_STATUS
 
 ASKED: Final[tuple[AnyVerb, ...]] = (
     *(VERSION, STATUS, STATISTICS, METRICS_SHOW, HEALTH, HEALTH_DETAIL, VOLUME_SHOW, BRICK_LS),
-    *(HEAL_STATUS, SCRUB_STATUS, TOP, NODE_LS),  # the last waits for a leader
+    *(HEAL_STATUS, SCRUB_STATUS, TOP, NODE_LS),  # last because it waits for a leader
 )
 GATHER_S_MAX: Final = 20.0
 DEVICES_S_MAX: Final = 5.0
-SAID_BYTES_MAX: Final = 8 * MIB  # of each child
+SAID_BYTES_MAX: Final = 8 * MIB  # per child process
 _ANSWER_S: Final = 5
-_SILENT_MAX: Final = 2  # verbs that are not answered, and the next are not asked
+_SILENT_MAX: Final = 2  # stop querying the daemon after this many unanswered commands
 _FILE_MODE: Final = 0o600
 _SECRETS: Final = "secrets"
 _LOGS: Final = "logs"
@@ -56,22 +56,22 @@ _LOGS: Final = "logs"
 
 @attrs.frozen
 class Piece:
-    """A part of the bundle: a file of JSON, or one more line of a log, or (file "") a problem."""
+    """One bundle item: a JSON file, a log line, or (if `file` is empty) a collection error."""
 
     file: str
     body: Json
 
 
 def make_bundle(data: Path, request: DebugBundleRequest) -> DebugBundleReport:
-    """Gather, hide and pack.
+    """Collect diagnostics, redact them and write the archive.
 
     Raises:
-        BadConfig: the data folder is none, or the file is there already.
-        StoreFailed: it cannot be written.
+        BadConfig: the data directory is invalid, or the output file already exists.
+        StoreFailed: the output file cannot be written.
     """
     output = Path(os.fsdecode(read_name(request.output))) if request.output else _default_output()
     if output.exists():
-        raise BadConfig(f"{output}: it is there already; name another file")
+        raise BadConfig(f"{output}: file already exists; choose another name")
     gathered = _gather(data)
     redactor = _redactor(gathered, hide_names=request.redact)
     files = _files(gathered, redactor, data, redacted=request.redact)
@@ -90,12 +90,12 @@ def _default_output() -> Path:
     return Path.cwd() / f"dwd-bundle-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz"
 
 
-# ---- gathering ----
+# ---- collection ----
 
 
 @attrs.define
 class _Gathered:
-    """What the children said."""
+    """The output collected from the child processes."""
 
     json: dict[str, Json] = attrs.field(factory=dict)
     lines: dict[str, list[str]] = attrs.field(factory=dict)
@@ -130,7 +130,7 @@ def _gather(data: Path) -> _Gathered:
         gathered.take(name, said)
     if found[_SECRETS].problem:
         gathered.lines.clear()
-        gathered.missing.append("logs: left out, for what is secret in them could not be known")
+        gathered.missing.append("logs: omitted because the secrets to redact could not be read")
     paths = _paths(data, gathered.json.get("identity.json"))
     devices = {
         f"device {number}": partial(_device, number, path, paths if number == 0 else [])
@@ -146,21 +146,21 @@ def _said(pieces: Iterable[Piece]) -> Iterator[bytes]:
 
 
 def _paths(data: Path, identity: Json) -> list[Path]:
-    """The data folder, and the bricks that it names."""
+    """Return the data directory and the brick paths listed in its identity file."""
     bricks = identity.get("bricks") if isinstance(identity, dict) else None
     rows = bricks if isinstance(bricks, list) else []
     return [data, *(data / str(row.get("path")) for row in rows if isinstance(row, dict))]
 
 
 def _device(number: int, path: Path, mounts_of: Sequence[Path]) -> Iterator[bytes]:
-    if mounts_of:  # with the first: the kernel's table needs no disk
+    if mounts_of:  # first device only; reading the mount table needs no disk I/O
         yield from _said([Piece("mounts.json", node_facts.mount_facts(list(mounts_of)))])
     yield from _said([Piece(f"devices/{number}.json", node_facts.device_facts(path))])
 
 
 def _folder(data: Path) -> Iterator[Piece]:
     if not data.is_dir():
-        yield Piece("", "the data folder is not there")
+        yield Piece("", "the data directory does not exist")
         return
     try:
         settings: Json = dict(with_config(ServeOptions(data)).settings())
@@ -172,7 +172,7 @@ def _folder(data: Path) -> Iterator[Piece]:
 
 
 def _daemon(data: Path) -> Iterator[Piece]:
-    """What the daemon says of itself; what the kernel says of it before, for it may hang."""
+    """Yield the daemon's reports, preceded by the kernel's process information in case the daemon hangs."""
     silent = 0
     for number, verb in enumerate(ASKED):
         try:
@@ -181,7 +181,7 @@ def _daemon(data: Path) -> Iterator[Piece]:
                     yield Piece("process.json", node_facts.process_facts(connection.pid))
                 answer = connection.call(verb, verb.request(), _unseen)
         except NotRunning:
-            yield Piece("", "it does not run")
+            yield Piece("", "not running")
             return
         except DwError as error:
             silent += 1
@@ -196,11 +196,11 @@ def _daemon(data: Path) -> Iterator[Piece]:
 
 
 def _unseen(_: Progress) -> None:
-    """Show no progress."""
+    """Discard progress updates."""
 
 
 def _secrets(data: Path) -> Iterator[Piece]:
-    """What must not leave, line by line. Raises OSError: there is a secret, and it cannot be read."""
+    """Yield each line of secret material to redact. Raises OSError if a secret cannot be read."""
     files = [path for folder in (CLUSTER, CLUSTER_NEW) for path in sorted((data / folder).glob("*.key"))]
     try:
         token = read_config(data).metrics_token_file
@@ -220,12 +220,12 @@ def _logs(data: Path) -> Iterator[Piece]:
             for line in node_facts.log_lines(data / name):
                 yield Piece(f"logs/{name}", line)
         except FileNotFoundError:
-            yield Piece("", f"{name}: there is none: what was not started in the background logs elsewhere")
+            yield Piece("", f"{name}: not found; only processes started in the background write this log")
         except OSError as error:
             yield Piece("", f"{name}: {error.strerror}")
 
 
-# ---- hiding and packing ----
+# ---- redaction and archiving ----
 
 
 def _redactor(gathered: _Gathered, *, hide_names: bool) -> Redactor:
@@ -239,7 +239,7 @@ def _redactor(gathered: _Gathered, *, hide_names: bool) -> Redactor:
 
 
 def _files(gathered: _Gathered, redactor: Redactor, data: Path, *, redacted: bool) -> dict[str, bytes]:
-    """The bundle's files, by name."""
+    """Return the contents of the bundle, keyed by file name."""
     redactor.learn([shown_name(os.fsencode(data)), shown_name(os.fsencode(data / CONFIG_NAME))])
     about: Json = {
         "made": int(time.time()),
@@ -255,7 +255,7 @@ def _files(gathered: _Gathered, redactor: Redactor, data: Path, *, redacted: boo
 
 
 def _log_line(redactor: Redactor, line: str) -> str:
-    """A line of a log, whichever of its two forms it has."""
+    """Redact one log line, in either console or JSON format."""
     if line.startswith("{"):
         try:
             said = msgspec.json.decode(line)
@@ -276,9 +276,9 @@ def _packed(files: dict[str, bytes]) -> bytes:
 
 
 def _write(output: Path, content: bytes) -> None:
-    """For its owner alone, who may look into it before it is sent."""
+    """Write the archive with owner-only permissions, so that it can be reviewed before it is shared."""
     try:
         with os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _FILE_MODE), "wb") as file:
             file.write(content)
     except OSError as error:
-        raise StoreFailed(f"{output}: {error.strerror}; name a file that can be written, with --output") from error
+        raise StoreFailed(f"{output}: {error.strerror}; specify a writable file with --output") from error

@@ -1,7 +1,8 @@
-"""The command line, made from the verb registry: `dwd <verb> [--data DIR] [--json]`, and `dwd serve`.
+"""The `dwd` command line: `dwd serve`, plus the admin commands generated from the command registry.
 
-Rules: a report goes to stdout, an error to stderr; with --json both are one object on stdout. Exit
-codes are stable (docs/OPERATIONS.md). Anything that is neither Refusal nor Fault is a bug: a trace, and 70.
+Every admin command has the form `dwd <command> [--data DIR] [--json]`. Reports go to stdout and errors to stderr; with
+--json, either is a single object on stdout. Exit codes are stable (docs/OPERATIONS.md). An exception that is neither a
+`Refusal` nor a `Fault` is a bug: it prints a traceback and exits with 70.
 """
 
 import argparse
@@ -68,23 +69,26 @@ _EXIT_CODES: Final[Mapping[str, int]] = {
 }
 _EPILOG: Final = """\
 exit codes:
-  0  done                       4  a disk, a file or the daemon failed
-  1  done, and there are findings (fsck, scrub)
-  2  wrong usage                5  the daemon is not running or does not answer
-  3  refused: nothing changed   70 a bug of ours
-With --json every answer is one JSON object on stdout, errors too: {"error": {"code", "message", "remedy", "fault"}}.
-Data folder: --data, else $DWFS_DATA, else ~/.local/share/dwfs.
+  0   success
+  1   completed, but problems were found (fsck, scrub)
+  2   usage error
+  3   request refused; nothing was changed
+  4   disk, file or daemon failure
+  5   the daemon is not running or not responding
+  70  internal error (a bug)
+With --json, every result is one JSON object on stdout. Errors are {"error": {"code", "message", "remedy", "fault"}}.
+Data directory: --data, otherwise $DWFS_DATA, otherwise ~/.local/share/dwfs.
 """
-_SERVE: Final = "serve"  # not a verb: it makes the daemon that verbs ask
+_SERVE: Final = "serve"  # not an admin command: it starts the daemon that handles them
 _STOP_S_MAX: Final = 60.0
 _START_S_MAX: Final = 120.0
 _START_POLL_S: Final = 0.05
-_ONCE_COLUMNS: Final = 120  # of charts that go into a pipe
+_ONCE_COLUMNS: Final = 120  # chart width for non-interactive output
 
 
 @attrs.frozen
 class Invocation:
-    """A verb as it was typed."""
+    """A parsed admin command with its data directory and progress callback."""
 
     verb: AnyVerb
     request: Request
@@ -93,11 +97,11 @@ class Invocation:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command; what it returns is the exit code."""
+    """Run one command and return its exit code."""
     if arguments is None:
         arguments = sys.argv[1:]
         sys.excepthook = end_with_bug
-    as_json = "--json" in arguments  # also for what goes wrong before the arguments are understood
+    as_json = "--json" in arguments  # also applies to errors raised while parsing the arguments
 
     def fail(error: DwError) -> int:
         return _fail(failed(error), as_json=as_json)
@@ -127,7 +131,7 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
 
 
 def _complete(data: Path, kind: PathKind, typed: str) -> str:
-    """What was typed as a path, as the daemon is to read it. Raises Usage."""
+    """Resolve a path argument to the form that the daemon expects. Raises Usage."""
     raw = os.fsencode(typed)
     if kind is PathKind.FOLDER:
         return shown_name(os.path.abspath(raw))
@@ -136,21 +140,28 @@ def _complete(data: Path, kind: PathKind, typed: str) -> str:
     labels = () if isinstance(status, Failed) else (mount.label for mount in status.mounts)
     found = path_in_volume(raw, [read_name(label) for label in labels])
     if found is None and not raw.startswith(b"/"):
-        raise Usage(f"{shown_name(raw)} is on no mount of this volume; from the volume's root, begin with /")
+        raise Usage(
+            f"{shown_name(raw)} is not inside a mount of this volume; start with / to give a path from the volume root"
+        )
     return shown_name(raw if found is None else found)
 
 
 def _ask_first(invocation: Invocation, *, as_json: bool) -> int | None:
-    """Show what it would do, and have a person say yes; None: it is to be done. Raises NotConfirmed."""
+    """Show a dry run and ask for confirmation.
+
+    Return None to proceed, or an exit code if the dry run failed. Raises NotConfirmed.
+    """
     command = f"dwd {invocation.verb.name}"
     if as_json or not sys.stdin.isatty():
-        raise NotConfirmed(f"{command} {invocation.request.risk}, and nobody can be asked: give --yes")
+        raise NotConfirmed(
+            f"{command} {invocation.request.risk}; cannot prompt for confirmation, so pass --yes to proceed"
+        )
     would = _ask(attrs.evolve(invocation, request=msgspec.structs.replace(invocation.request, dry_run=True)))
     if isinstance(would, Failed):
         return _fail(would, as_json=False)
     print_report(console(stderr=True), would)
-    if not confirm(console(stderr=True), f"{command}: type yes to do it"):
-        raise NotConfirmed(f"{command}: nothing was done")
+    if not confirm(console(stderr=True), f"{command}: type yes to continue"):
+        raise NotConfirmed(f"{command}: canceled; nothing was changed")
     return None
 
 
@@ -160,7 +171,7 @@ def _show(answer: Report | Failed, *, as_json: bool) -> int:
     with written():
         if as_json:
             print(report_json(answer))
-        elif isinstance(answer, TokenReport | UiReport):  # and nothing else: a script hands it on
+        elif isinstance(answer, TokenReport | UiReport):  # print only the value, for use in scripts
             print(answer.token if isinstance(answer, TokenReport) else answer.address)
         else:
             print_report(console(), answer)
@@ -172,39 +183,53 @@ def _fail(failure: Failed, *, as_json: bool) -> int:
         with written():
             print(failure_json(failure))
     else:
-        with suppress(OSError):  # the exit code says it, too
+        with suppress(OSError):  # the exit code still reports the failure
             print_failure(console(stderr=True), "dwd", failure)
     return _EXIT_CODES.get(failure.code, FAULT if failure.fault else REFUSED)
 
 
 def build_parser() -> Parser:
-    """The parser of all commands."""
+    """Build the argument parser for all commands."""
     parser = Parser(
         prog="dwd",
-        description="The storage daemon of DataWarehouse FS, and what can be asked of it.",
+        description="Run and administer the DataWarehouse FS storage daemon.",
         epilog=_EPILOG,
     )
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
-    serve = commands.add_parser(_SERVE, help="run the daemon", description="Run the daemon of a data folder.")
+    serve = commands.add_parser(_SERVE, help="run the daemon", description="Run the daemon for a data directory.")
     serve.set_defaults(verb=_SERVE)
     add_common(serve)
     bricks = serve.add_mutually_exclusive_group()
-    bricks.add_argument("--bricks", type=int, metavar="N", help="of a new volume: so many bricks in the data folder")
     bricks.add_argument(
-        "--brick", action="append", metavar="DIR", help="of a new volume: a brick; give it once for each"
+        "--bricks", type=int, metavar="N", help="for a new volume: number of bricks to create in the data directory"
     )
-    serve.add_argument("--protection", metavar="P", help="of a new volume: None, Replica2, Replica3, 4+2, ...")
-    serve.add_argument("--tier", metavar="T", help=f"of a new volume: {', '.join(Tier)}")
-    serve.add_argument("--availability", metavar="A", help=f"of a new volume: {', '.join(Availability)}")
-    serve.add_argument(
-        "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, also of one device"
+    bricks.add_argument(
+        "--brick", action="append", metavar="DIR", help="for a new volume: a brick directory; repeat for each brick"
     )
     serve.add_argument(
-        "--metrics-listen", metavar="HOST:PORT", help="where /metrics is served, or off; default: on the loopback"
+        "--protection", metavar="P", help="for a new volume: protection mode (None, Replica2, Replica3, 4+2, ...)"
     )
-    serve.add_argument("--log-format", choices=["console", "json"], help="lines for people (default), or objects")
-    serve.add_argument("--existing", action="store_true", help="never make a new volume")
-    serve.add_argument("--background", action="store_true", help="return once it serves; its log is DATA/dwd.log")
+    serve.add_argument("--tier", metavar="T", help=f"for a new volume: tier ({', '.join(Tier)})")
+    serve.add_argument(
+        "--availability", metavar="A", help=f"for a new volume: availability level ({', '.join(Availability)})"
+    )
+    serve.add_argument(
+        "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, even if they share a device"
+    )
+    serve.add_argument(
+        "--metrics-listen",
+        metavar="HOST:PORT",
+        help="address on which to serve /metrics, or off (default: a loopback port)",
+    )
+    serve.add_argument(
+        "--log-format", choices=["console", "json"], help="human-readable lines (default) or JSON objects"
+    )
+    serve.add_argument("--existing", action="store_true", help="fail instead of creating a new volume")
+    serve.add_argument(
+        "--background",
+        action="store_true",
+        help="run in the background and return once the daemon is serving; logs go to DATA/dwd.log",
+    )
     add_verbs(commands, VERBS)
     return parser
 
@@ -225,21 +250,25 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
         metrics_listen=parsed.metrics_listen,
         log_format=parsed.log_format,
     )
-    options = with_config(given)  # refused here, before anything is made
+    options = with_config(given)  # validate before anything is created
     if parsed.background:
         started = _serve_in_background(attrs.evolve(given, data=options.data))
         if isinstance(started, StartReport) and not as_json:
-            with suppress(OSError):  # it serves all the same
+            with suppress(OSError):  # the daemon is serving regardless
                 print_warnings(console(stderr=True), started.problems)
         return _show(started, as_json=as_json)
     with loading():
-        from dwd.app import serve  # noqa: PLC0415 - the daemon's modules take longer to load than a verb takes
+        from dwd.app import serve  # noqa: PLC0415  # importing the daemon takes longer than most commands
 
     return serve(options)
 
 
 def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
-    """Of what the command line said alone: the daemon reads the settings file itself, as one in the foreground does."""
+    """Start the daemon in the background and wait until it serves.
+
+    `options` holds only the command-line settings. The daemon reads the configuration file itself, as it does in the
+    foreground.
+    """
     daemon = start_background(options.data, _arguments(options))
     deadline = time.monotonic() + _START_S_MAX
     while time.monotonic() < deadline:
@@ -255,11 +284,11 @@ def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
                 problems=status.problems,
             )
         time.sleep(_START_POLL_S)
-    raise Unreachable(f"the daemon, process {daemon.pid}, does not serve after {_START_S_MAX:.0f} s; see {daemon.log}")
+    raise Unreachable(f"the daemon (pid {daemon.pid}) is not serving after {_START_S_MAX:.0f} s; see {daemon.log}")
 
 
 def _serving(data: Path, pid: int) -> StatusReport | None:
-    """What the daemon says of itself once it serves."""
+    """Return the status of the daemon with this pid, or None if it is not serving yet."""
     try:
         with open_admin(data) as connection:
             answer = connection.call(STATUS, StatusRequest(), _silent)
@@ -271,7 +300,7 @@ def _serving(data: Path, pid: int) -> StatusReport | None:
 
 
 def _arguments(options: ServeOptions) -> list[str]:
-    """What says the same on a command line."""
+    """Convert options back to command-line arguments."""
     arguments = ["--data", str(options.data)]
     for path in options.brick_paths:
         arguments += ["--brick", str(path.absolute())]
@@ -280,7 +309,7 @@ def _arguments(options: ServeOptions) -> list[str]:
     return [*arguments, "--existing"] if options.existing else arguments
 
 
-# ---- verbs that do more than ask the daemon ----
+# ---- commands with client-side logic ----
 
 
 def _ask(invocation: Invocation) -> Report | Failed:
@@ -299,7 +328,7 @@ def _version(invocation: Invocation) -> Report | Failed:
 
 
 def _stop(invocation: Invocation) -> Report | Failed:
-    """Ask it to end, and wait for its end; that there is none is as good."""
+    """Ask the daemon to stop and wait for it to exit. Succeeds if no daemon is running."""
     try:
         with open_admin(invocation.data) as connection:
             process = Process(connection.pid)
@@ -309,12 +338,12 @@ def _stop(invocation: Invocation) -> Report | Failed:
     if isinstance(answer, Failed):
         return answer
     if not process.wait_ended(_STOP_S_MAX):
-        raise Unreachable(f"the daemon, process {process.pid}, has not ended after {_STOP_S_MAX:.0f} s")
+        raise Unreachable(f"the daemon (pid {process.pid}) has not exited after {_STOP_S_MAX:.0f} s")
     return StopReport(was_running=True, pid=process.pid)
 
 
 def _asked_to_stop(connection: AdminConnection, invocation: Invocation) -> Report | Failed | None:
-    """The answer, or None: it may end before it answered."""
+    """Send the stop request. Return the reply, or None if the daemon exited before replying."""
     try:
         return connection.call(STOP, invocation.request, invocation.show)
     except Unreachable:
@@ -322,7 +351,7 @@ def _asked_to_stop(connection: AdminConnection, invocation: Invocation) -> Repor
 
 
 def _fsck(invocation: Invocation) -> Report | Failed:
-    """In the daemon, or here when there is none: it then holds the folder's lock as a daemon would."""
+    """Run fsck in the daemon or, if none is running, in this process under the data directory lock."""
     try:
         return _ask(invocation)
     except NotRunning:
@@ -373,14 +402,14 @@ def _join(invocation: Invocation) -> Report | Failed:
 def _token_create(invocation: Invocation) -> Report | Failed:
     answer = _ask(invocation)
     if isinstance(answer, TokenReport) and answer.began_to_listen:
-        with suppress(OSError):  # the token is there all the same
-            print(f"dwd: this node listens for others from now on, at {answer.address}", file=sys.stderr)
+        with suppress(OSError):  # the token was created regardless
+            print(f"dwd: this node now listens for peers at {answer.address}", file=sys.stderr)
     return answer
 
 
 def _top(invocation: Invocation) -> int:
-    """For people: again and again, where somebody sits."""
-    from dwd.gateways.top import shown, watch  # noqa: PLC0415 - nothing else needs it
+    """Show the overview: continuously on a terminal, otherwise once."""
+    from dwd.gateways.top import shown, watch  # noqa: PLC0415  # only this command needs it
 
     screen, request = console(), msgspec.convert(invocation.request, TopRequest)
     with open_admin(invocation.data) as connection:
@@ -432,4 +461,4 @@ _PERFORMED_HERE: Final[Mapping[str, Callable[[Invocation], Report | Failed]]] = 
 
 
 def _silent(_: Progress) -> None:
-    """Show no progress."""
+    """Discard progress updates."""

@@ -1,6 +1,7 @@
-"""The settings of a daemon: the command line over DATA/dwd.toml over defaults, in one frozen value.
+"""Daemon configuration, merged into one immutable value.
 
-Rules: every value is valid once it is here. An unknown key is refused, with its name and the file's.
+The command line overrides DATA/dwd.toml, which overrides the defaults. All values are validated here. An unknown key is
+rejected with an error that names the key and the file.
 """
 
 import importlib.metadata
@@ -29,7 +30,7 @@ from dwd.wire.messages import TracingWanted
 from dwd.wire.otlp import parse_endpoint
 
 CONFIG_NAME: Final = "dwd.toml"
-CONFIG_BYTES_MAX: Final = 1 << 20  # refuse
+CONFIG_BYTES_MAX: Final = 1 << 20  # larger files are rejected
 DATA_VARIABLE: Final = "DWFS_DATA"
 SNAPSHOT_SETTING_MAX: Final = 1_000_000_000
 HOUR_S: Final = 3600.0
@@ -45,38 +46,38 @@ _DISTRIBUTION: Final = "datawarehouse-fs"
 
 @attrs.frozen
 class ServeOptions:
-    """What a daemon is started with. None: as the volume was made; of a new volume, the default."""
+    """The daemon's startup options. None means the volume's existing value, or the default for a new volume."""
 
     data: Path
-    bricks: int | None = None  # so many folders below the data folder
-    brick_paths: tuple[Path, ...] = ()  # or these folders
+    bricks: int | None = None  # number of brick directories in the data directory
+    brick_paths: tuple[Path, ...] = ()  # or explicit brick directories
     protection: str | None = None
-    metadata_mirrors: int | None = None  # so many, also on one device
-    tier: Tier | None = None  # chooses what is not said otherwise
+    metadata_mirrors: int | None = None  # number of mirrors, even if they share a device
+    tier: Tier | None = None  # supplies defaults for unset options
     availability: Availability | None = None
     failure_domain: Level | None = None
     scrub_days: int | None = None
-    snapshot_entries: int | None = None  # in a cluster: when a node copies its metadata, so that the log can be short
+    snapshot_entries: int | None = None  # in a cluster: snapshot thresholds, which keep the log short
     snapshot_mib: int | None = None
     snapshot_hours: int | None = None
-    lead_in: Area = EVERYWHERE  # in a cluster: a node that stands there leads, if one can
-    existing: bool = False  # never make a volume: it is there, or it can be restored, or the start fails
-    strict: bool = True  # bricks and protection were said for this start: an existing volume must be so
-    admin_group: str | None = None  # may use the admin socket, to observe
-    metrics_listen: str | None = None  # HOST:PORT, or NOWHERE; None: a port of the loopback
-    metrics_token_file: Path | None = None  # beyond the loopback, who asks must know what is in it
-    metrics_tls: bool = False  # or must show a certificate of the cluster's authority
-    metrics_interval_s: float | None = None  # how often mounts tell what they count
+    lead_in: Area = EVERYWHERE  # in a cluster: preferred location of the leader
+    existing: bool = False  # never create a volume; fail unless one exists or can be restored
+    strict: bool = True  # bricks or protection were given for this start, so an existing volume must match
+    admin_group: str | None = None  # group with read-only access to the admin socket
+    metrics_listen: str | None = None  # HOST:PORT or NOWHERE; None selects a loopback port
+    metrics_token_file: Path | None = None  # token that clients must present when not on loopback
+    metrics_tls: bool = False  # or require a client certificate from the cluster CA
+    metrics_interval_s: float | None = None  # how often mounts report their metrics
     log_format: LogFormatName | None = None
-    trace_endpoint: str | None = None  # where spans are sent; None: nothing is traced
-    trace_rate: float | None = None  # the share of operations that is traced
-    trace_slow_ms: float | None = None  # what takes so long is traced in any case
-    region_lag_target_s: float | None = None  # within which every change is to be in the other regions
-    region_lag_bounded: bool = False  # changes wait while it is missed
-    region_stale_reads_s: float | None = None  # reads are refused while the news of their home are older
+    trace_endpoint: str | None = None  # where spans are exported; None disables tracing
+    trace_rate: float | None = None  # fraction of operations sampled
+    trace_slow_ms: float | None = None  # operations this slow are always traced
+    region_lag_target_s: float | None = None  # target for replicating every change to remote regions
+    region_lag_bounded: bool = False  # block changes while the lag target is missed
+    region_stale_reads_s: float | None = None  # refuse reads if the last update from the primary region is older
 
     def settings(self) -> dict[str, str]:
-        """The settings that are set, as text."""
+        """Return the explicitly set options as strings."""
         texts = {
             "bricks": None if self.bricks is None else str(self.bricks),
             "brick_paths": ", ".join(shown_name(os.fsencode(path)) for path in self.brick_paths) or None,
@@ -107,12 +108,12 @@ class ServeOptions:
 
     @property
     def snapshot_policy(self) -> SnapshotPolicy:
-        """When the metadata are copied. Raises BadConfig."""
+        """The policy for taking metadata snapshots. Raises BadConfig."""
         default = SnapshotPolicy()
         entries, mib, hours = self.snapshot_entries, self.snapshot_mib, self.snapshot_hours
         for name, value in (("snapshot_entries", entries), ("snapshot_mib", mib), ("snapshot_hours", hours)):
             if value is not None and not 1 <= value <= SNAPSHOT_SETTING_MAX:
-                raise BadConfig(f"{name} = {value}: give a number from 1 to {SNAPSHOT_SETTING_MAX}")
+                raise BadConfig(f"{name} = {value}: must be between 1 and {SNAPSHOT_SETTING_MAX}")
         return SnapshotPolicy(
             default.entries if entries is None else entries,
             default.bytes if mib is None else mib * MIB,
@@ -121,19 +122,19 @@ class ServeOptions:
 
     @property
     def measure_s(self) -> float:
-        """How often mounts tell what they count."""
+        """The interval in seconds at which mounts report their metrics."""
         return _MEASURE_S if self.metrics_interval_s is None else self.metrics_interval_s
 
     @property
     def lag_target(self) -> LagTarget:
-        """How far other regions may be behind."""
+        """The replication lag target for remote regions."""
         return LagTarget(
             self.region_lag_target_s or LagTarget().seconds, self.region_lag_bounded, self.region_stale_reads_s
         )
 
     @property
     def tracing(self) -> TracingWanted | None:
-        """What is traced. None: nothing, for there is nobody to be told."""
+        """The tracing settings, or None if no endpoint is configured."""
         if self.trace_endpoint is None:
             return None
         slow_ms = _TRACE_SLOW_MS if self.trace_slow_ms is None else self.trace_slow_ms
@@ -141,7 +142,7 @@ class ServeOptions:
 
     @property
     def policy(self) -> Policy:
-        """What was said, and what the tier means for the rest. Raises BadConfig."""
+        """The effective policy: explicit settings, with tier defaults for the rest. Raises BadConfig."""
         return choose_policy(
             self.tier or Tier.INDIVIDUAL,
             self.availability,
@@ -153,29 +154,30 @@ class ServeOptions:
 
     @property
     def cluster_level(self) -> Level:
-        """What a cluster keeps shards apart by: by nothing less than the node, unless that is said in so many words."""
+        """The failure domain level in a cluster: at least NODE, unless BRICK was configured explicitly."""
         level = self.policy.level
         return Level.NODE if level is Level.BRICK and self.failure_domain is None else level
 
     @property
     def choices(self) -> Choices:
-        """What a node that joins takes over."""
+        """The settings that a joining node inherits."""
         return Choices(self.tier, self.availability, self.failure_domain)
 
     def unmet(self, made: Protection) -> str:
-        """What to say if a protection or a tier is named that is not what the volume was made with; else nothing."""
+        """Return a warning if the configured protection or tier differs from the volume's, otherwise ""."""
         wanted = self.policy.protection
         if wanted == made or (self.protection is None and self.tier is None):
             return ""
-        who = "the settings ask" if self.protection is not None else f"tier {self.tier} asks"
+        who = "the configuration" if self.protection is not None else f"tier {self.tier}"
         return (
-            f"{who} for {wanted.name}, but the volume was made with {made.name}, which stays its own: `dwd protect / "
-            f'{wanted.name}` converts its files; protection = "{made.name}" in {CONFIG_NAME} ends this warning'
+            f"{who} specifies {wanted.name}, but the volume was created with {made.name} and keeps it: run `dwd "
+            f'protect / {wanted.name}` to convert its files, or set protection = "{made.name}" in {CONFIG_NAME} '
+            "to silence this warning"
         )
 
 
 class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What DATA/dwd.toml may say. Paths are relative to its folder."""
+    """The schema of DATA/dwd.toml. Paths are relative to the data directory."""
 
     bricks: int | None = None
     brick_paths: tuple[str, ...] = ()
@@ -204,25 +206,25 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 def default_data() -> Path:
-    """The data folder when none is named."""
+    """Return the default data directory."""
     named = os.environ.get(DATA_VARIABLE)
     return Path(named) if named else Path.home() / ".local/share/dwfs"
 
 
 @cache
 def program_version() -> str:
-    """The version of what is installed."""
+    """Return the version of the installed package."""
     try:
         return importlib.metadata.version(_DISTRIBUTION)
     except importlib.metadata.PackageNotFoundError:
-        return "0+not-installed"  # run from its source folder
+        return "0+not-installed"  # running from a source checkout
 
 
 def read_config(data: Path) -> ConfigFile:
-    """Read the settings file of a data folder; absent, it says nothing.
+    """Read a data directory's configuration file. A missing file is treated as empty.
 
     Raises:
-        BadConfig: it cannot be read, or a key or value in it is wrong.
+        BadConfig: the file cannot be read, or contains an invalid key or value.
     """
     path = data / CONFIG_NAME
     try:
@@ -233,15 +235,15 @@ def read_config(data: Path) -> ConfigFile:
     except OSError as error:
         raise BadConfig(f"{path}: cannot be read: {error.strerror}") from error
     if len(raw) > CONFIG_BYTES_MAX:
-        raise BadConfig(f"{path}: longer than {CONFIG_BYTES_MAX} bytes")
+        raise BadConfig(f"{path}: larger than {CONFIG_BYTES_MAX} bytes")
     try:
         return msgspec.toml.decode(raw, type=ConfigFile)
-    except (*UNDECODABLE, ValueError) as error:  # a number of thousands of digits is a plain ValueError
+    except (*UNDECODABLE, ValueError) as error:  # a number with thousands of digits raises a plain ValueError
         raise BadConfig(f"{path}: {error}") from error
 
 
 def keep_choices(options: ServeOptions) -> None:
-    """Put what was chosen for a new volume, or node, into its settings file: every later start is to heed it.
+    """Save the options chosen for a new volume or node to its configuration file, for later starts.
 
     Raises:
         BadConfig: the file cannot be read or written.
@@ -260,14 +262,14 @@ def keep_choices(options: ServeOptions) -> None:
     try:
         replace_file(path, lines.encode() + (read_small(path) if path.exists() else b""))
     except OSError as error:
-        raise BadConfig(f"{path}: the tier and the availability cannot be written there: {error.strerror}") from error
+        raise BadConfig(f"{path}: cannot save the tier and availability: {error.strerror}") from error
 
 
 def with_config(given: ServeOptions) -> ServeOptions:
-    """Fill in from the settings file what the command line left open, and check everything.
+    """Fill in unset options from the configuration file and validate the result.
 
     Raises:
-        BadConfig: a setting is wrong; the text says which, and where it stands.
+        BadConfig: a setting is invalid; the message names the setting and its source.
     """
     data = given.data.absolute()
     path = data / CONFIG_NAME
@@ -328,30 +330,32 @@ def _check_policy(path: Path, options: ServeOptions) -> None:
     try:
         _ = options.policy, options.snapshot_policy
     except BadConfig as error:
-        raise BadConfig(f"{path}, or the command line: {error}") from error
+        raise BadConfig(f"{path} or command line: {error}") from error
 
 
 def _check_metrics(path: Path, options: ServeOptions) -> None:
-    """Raises BadConfig."""
+    """Validate the metrics settings. Raises BadConfig."""
     least, most = METRICS_INTERVAL_S
     if not least <= options.measure_s <= most:
-        raise BadConfig(f"{path}: metrics_interval_s = {options.measure_s:g}: give {least:g} to {most:g}")
+        raise BadConfig(f"{path}: metrics_interval_s = {options.measure_s:g}: must be between {least:g} and {most:g}")
     listen = options.metrics_listen
     if listen is None or listen == NOWHERE:
         return
     try:
         address = parse_address(listen)
     except BadConfig as error:
-        raise BadConfig(f"{path}, or the command line: metrics_listen: {error}; or {NOWHERE!r}") from error
+        raise BadConfig(
+            f"{path} or command line: metrics_listen: {error}; use {NOWHERE!r} to disable metrics"
+        ) from error
     if not address.is_loopback and options.metrics_token_file is None and not options.metrics_tls:
         raise BadConfig(
-            f"{path}: metrics_listen = {listen} can be reached from other machines: name a metrics_token_file, or set "
-            "metrics_tls = true, too"
+            f"{path}: metrics_listen = {listen} is reachable from other machines; also set metrics_token_file or "
+            "metrics_tls = true"
         )
 
 
 def _check_tracing(path: Path, options: ServeOptions) -> None:
-    """Raises BadConfig."""
+    """Validate the tracing settings. Raises BadConfig."""
     least, most = TRACE_SLOW_MS
     for name, value, low, high in (
         ("trace_rate", options.trace_rate, 0.0, 1.0),
@@ -360,9 +364,9 @@ def _check_tracing(path: Path, options: ServeOptions) -> None:
         if value is None:
             continue
         if options.trace_endpoint is None:
-            raise BadConfig(f"{path}: {name} = {value:g}, and nobody is told: name a trace_endpoint, too")
+            raise BadConfig(f"{path}: {name} = {value:g} requires trace_endpoint to be set")
         if not low <= value <= high:
-            raise BadConfig(f"{path}: {name} = {value:g}: give {low:g} to {high:g}")
+            raise BadConfig(f"{path}: {name} = {value:g}: must be between {low:g} and {high:g}")
     if options.trace_endpoint is not None:
         try:
             parse_endpoint(options.trace_endpoint)
@@ -371,15 +375,15 @@ def _check_tracing(path: Path, options: ServeOptions) -> None:
 
 
 def check_settings(where: str, bricks: int | None, has_paths: bool, protection: str | None) -> None:  # noqa: FBT001
-    """See that settings are possible, alone and together.
+    """Validate the brick and protection settings, individually and in combination.
 
     Raises:
-        BadConfig: they are not.
+        BadConfig: the settings are invalid.
     """
     if bricks is not None and has_paths:
-        raise BadConfig(f"{where}: give a number of bricks or their paths, not both")
+        raise BadConfig(f"{where}: specify either a brick count or brick paths, not both")
     if bricks is not None and not 1 <= bricks <= BRICKS_MADE_MAX:
-        raise BadConfig(f"{where}: bricks = {bricks}: give a number from 1 to {BRICKS_MADE_MAX}")
+        raise BadConfig(f"{where}: bricks = {bricks}: must be between 1 and {BRICKS_MADE_MAX}")
     if protection is not None:
         try:
             parse_protection(protection)
@@ -388,9 +392,9 @@ def check_settings(where: str, bricks: int | None, has_paths: bool, protection: 
 
 
 def check_mirrors(where: str, mirrors: int | None) -> None:
-    """See that a number of mirrors is possible. Raises BadConfig."""
+    """Validate the number of metadata mirrors. Raises BadConfig."""
     if mirrors is not None and not 0 <= mirrors <= SHARDS_MAX:
-        raise BadConfig(f"{where}: metadata mirrors = {mirrors}: give a number from 0 to {SHARDS_MAX}")
+        raise BadConfig(f"{where}: metadata mirrors = {mirrors}: must be between 0 and {SHARDS_MAX}")
 
 
 def _below(folder: Path, paths: tuple[str, ...]) -> tuple[Path, ...]:

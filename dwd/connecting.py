@@ -1,4 +1,7 @@
-"""The services of a node, connected; here, and in node, beginning and peer_side, alone do adapters meet them."""
+"""Wiring of a node's services.
+
+Drivers are connected to services only here and in dwd.node, dwd.beginning and dwd.peer_side.
+"""
 
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -83,12 +86,12 @@ from dwd.services.watch.tracing import Tracing
 from dwd.serving import Answering, served_to_nodes
 from dwd.serving_cluster import ClusterServices
 
-_CATCH_UP_S = 0.05  # before a follower reads again what its state may be too old for
+_CATCH_UP_S = 0.05  # delay before a follower retries a read for which its state may be stale
 
 
 @attrs.frozen
 class Ground:
-    """What the services stand on."""
+    """The open resources and settings on which the services are built."""
 
     folder: DataFolder
     places: BrickPlaces
@@ -98,19 +101,19 @@ class Ground:
     options: ServeOptions
     peering: Peering
     consensus: Consensus
-    measure_s: float  # how often a mount tells what it counts
+    measure_s: float  # how often a mount reports its metrics
     tracing: Tracing
     lag_target: LagTarget
     lead_in: Area
 
     @property
     def identity(self) -> VolumeIdentity:
-        """Of the volume and the node."""
+        """The identity of the volume and this node."""
         return self.places.identity
 
     @property
     def part(self) -> Part:
-        """Of this node in its group."""
+        """This node's role in its Raft group."""
         return Part(self.identity.node, lambda: self.consensus.leads, lambda: self.consensus.alone)
 
 
@@ -127,8 +130,8 @@ class Node:
     damage: DamageReports
     space: SpaceKeeper
     mirroring: Mirroring
-    leading: Sequence[Callable[[], Awaitable[None]]]  # what runs while this node leads
-    step_down: Callable[[], Awaitable[None]]  # before it stops
+    leading: Sequence[Callable[[], Awaitable[None]]]  # tasks that run only on the leader
+    step_down: Callable[[], Awaitable[None]]  # called before shutdown
     peering: Peering
     abroad: Abroad
     beginning: Beginning
@@ -137,7 +140,7 @@ class Node:
     tracing: Tracing
 
     async def run(self) -> None:
-        """The background work; the first failure ends it all."""
+        """Run all background tasks. The first failure cancels the rest."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.run_for_fsck)
             for service in (self.mirroring, self.space, self.answering.health, self.answering.overview, self.abroad):
@@ -145,7 +148,7 @@ class Node:
             nursery.start_soon(self.consensus.standing.while_leading, self._lead)
 
     async def run_for_fsck(self) -> None:
-        """What a volume needs that is only looked at."""
+        """Run only the tasks needed to inspect the volume."""
         async with trio.open_nursery() as nursery:
             for service in (self.consensus, self.bricks, self.orphans, self.damage, self.mounts, self.peering):
                 nursery.start_soon(service.run)
@@ -154,14 +157,14 @@ class Node:
                 nursery.start_soon(partial(self.beginning.perform, in_cluster=True))
 
     async def _sweep(self) -> None:
-        """Not before all that earlier starts of this node have logged is in the state."""
+        """Run garbage sweeps, once everything logged by earlier runs of this node has been applied."""
         await self.mounts.loaded.wait()
         await self.garbage.run_sweeps()
 
     async def _lead(self) -> None:
-        """What only a leader does. One that is cancelled may leave something half done: the records say what."""
+        """Run the leader-only tasks. Work interrupted by cancellation can be resumed from the records."""
         await self.mounts.loaded.wait()
-        self.answering.mover.balance()  # one that was interrupted goes on
+        self.answering.mover.balance()  # resume an interrupted rebalance
         async with trio.open_nursery() as nursery:
             for service in self.leading:
                 nursery.start_soon(service)
@@ -169,7 +172,7 @@ class Node:
 
 @attrs.frozen
 class _Serving:
-    """What serves mounts."""
+    """The services that handle mount requests."""
 
     metadata: Metadata
     segments: Segments
@@ -181,7 +184,7 @@ class _Serving:
     tracing: Tracing
 
     def mount_services(self, consensus: Consensus, abroad: Abroad) -> MountServices:
-        """What a connection calls."""
+        """Return the services used by a mount connection."""
         metadata, space = self.metadata, self.space
         reader = FileReader(metadata.state, self.segments, lambda: 0.0 if consensus.alone else _CATCH_UP_S)
         eventually = Eventually(abroad.levels.is_eventual, self.mounts.tell_logged)
@@ -206,7 +209,7 @@ def _serving(ground: Ground, state: State) -> _Serving:
 
 @attrs.frozen
 class _Background:
-    """What keeps a volume as it is meant to be, on one budget."""
+    """The background maintenance services, which share one I/O budget."""
 
     pacer: Pacer
     repacker: Repacker
@@ -221,7 +224,7 @@ class _Background:
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
-        """What runs where the group is led."""
+        """Tasks that run only on the leader."""
         services = (self.garbage, self.repacker, self.healer, self.mover, self.scrubber, self.converter, self.ejector)
         return [service.run for service in services]
 
@@ -255,7 +258,7 @@ def _background(ground: Ground, serving: _Serving) -> _Background:
 
 
 def connect(ground: Ground, state: State) -> Node:
-    """All services of a node; nothing runs yet."""
+    """Construct and connect all services of a node without starting them."""
     consensus, peering = ground.consensus, ground.peering
     serving = _serving(ground, state)
     work = _background(ground, serving)
@@ -316,7 +319,7 @@ def _cluster(
 
 
 def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: Answering, abroad: Abroad) -> Beginning:
-    """Let those hear of each other who are to."""
+    """Register the callbacks between services and return the startup sequence."""
     consensus, peering, bricks, metadata = ground.consensus, ground.peering, ground.bricks, serving.metadata
     led = answering.cluster
 
@@ -374,7 +377,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: An
 
 
 def _own_brick(places: BrickPlaces, bricks: Bricks, number: BrickId) -> Brick | None:
-    """A brick for other nodes: of this one, if it is here."""
+    """Return a local brick for a peer to use, or None if it is not local or not available."""
     return bricks.find(number) if any(place.id == number for place in places.identity.bricks) else None
 
 

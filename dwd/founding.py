@@ -1,7 +1,7 @@
-"""Make a data folder that `dwd serve` then runs: the first node of a cluster, or one more.
+"""`dwd init` and `dwd join`: prepare a data directory for the first or an additional cluster node.
 
-Rules: nothing is served here. What can be refused is refused before anything is made; what is broken off is finished by
-the same command again. A folder that holds another volume is left as it is.
+Neither command starts the daemon; `dwd serve` does. Requests are validated before anything is created, and an
+interrupted command is completed by running it again. A directory that contains another volume is left untouched.
 """
 
 import os
@@ -36,22 +36,22 @@ from dwd.wire.reports_cluster import InitReport, JoinReport
 from dwd.wire.verbs_cluster import InitRequest, JoinCommand
 from dwd.wire.verbs_metrics import MetricsCertificateReport
 
-_BRICKS: Final = 6  # of a node for which nothing was said, as of a volume
+_BRICKS: Final = 6  # default brick count of a node, the same as for a new volume
 
 
 def init(options: ServeOptions, request: InitRequest) -> InitReport:
-    """Begin a volume on a node that listens; the first `dwd serve` makes the rest of it.
+    """Initialize a volume on a node that listens for peers. The first `dwd serve` completes it.
 
     Raises:
-        Refusal, Fault: it cannot be; nothing that was there has changed.
+        Refusal, Fault: initialization failed; existing data is unchanged.
     """
     settings = _settings(request, witness=False)
     data = options.data
     found = find_volume(data, options.brick_paths)
     if found is not None and (found.identity.made or found.held is None):
         raise VolumeMismatch(
-            f"data folder {data} holds volume {found.identity.volume.hex()} already: name an empty one, or make that "
-            "volume the first of a cluster with `dwd token create`"
+            f"data directory {data} already contains volume {found.identity.volume.hex()}; use an empty "
+            "directory, or run `dwd token create` to make that volume the first node of a cluster"
         )
     identity = _planned(options) if found is None else found.identity
     with _owned(data) as folder:
@@ -79,17 +79,17 @@ def _planned(options: ServeOptions) -> VolumeIdentity:
 
 
 def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport:
-    """Ask a cluster for membership; the first `dwd serve` makes what a node of it has.
+    """Request membership in a cluster. The first `dwd serve` creates the node's storage.
 
     Raises:
-        BadToken, NameTaken, BadConfig, VolumeMismatch: it may not join, or not with this folder.
-        NothingToDo: it is a node of that cluster already.
-        NotTrusted: who answers is not the cluster that made the token.
-        Unreachable: nobody answers at the token's addresses.
+        BadToken, NameTaken, BadConfig, VolumeMismatch: the node cannot join, or cannot use this directory.
+        NothingToDo: the node is already a member of that cluster.
+        NotTrusted: the responding peer is not part of the cluster that issued the token.
+        Unreachable: none of the token's addresses responds.
     """
     token = decode_token(request.token)
     if request.witness and bricks:
-        raise BadConfig("a witness has no bricks: leave out --brick, or --witness")
+        raise BadConfig("a witness has no bricks; omit either --brick or --witness")
     settings = _settings(request, witness=request.witness)
     cluster = ClusterFolder(data)
     _check_held(data, read_identity(data) if data.is_dir() else None, token, joined=cluster.exists)
@@ -113,30 +113,32 @@ def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport
 
 
 def certify_reader(data: Path, folder: Path) -> MetricsCertificateReport:
-    """Write what whoever reads the figures of a cluster's nodes must show.
+    """Write the client certificate that a metrics scraper must present to the cluster's nodes.
 
     Raises:
-        BadConfig: the data folder is no node of a cluster that could.
+        BadConfig: the data directory is not a cluster node that can issue certificates.
         CorruptIdentity, StoreFailed: a file cannot be read or written.
     """
     identity = read_identity(data) if data.is_dir() else None
     if identity is None:
-        raise BadConfig(f"data folder {data} holds no volume: name that of a node")
+        raise BadConfig(f"data directory {data} contains no volume; specify the data directory of a cluster node")
     files = write_reader(data, identity.volume, SystemClock(), folder)
     return MetricsCertificateReport(files=tuple(map(_shown, files)), server_name=SERVER_NAME, days=READER_DAYS)
 
 
 def _check_held(data: Path, held: VolumeIdentity | None, token: JoinToken, *, joined: bool) -> None:
-    """Whether a folder may become, or go on becoming, a node of the token's cluster."""
+    """Check that a directory can start or resume joining the token's cluster."""
     if held is None:
         return
     if held.volume != token.volume:
         raise VolumeMismatch(
-            f"data folder {data} holds volume {held.volume.hex()}, and the token is of volume {token.volume.hex()}: "
-            "name an empty folder; what this one holds stays as it is"
+            f"data directory {data} contains volume {held.volume.hex()}, but the token is for volume "
+            f"{token.volume.hex()}; use an empty directory (this one was not modified)"
         )
     if held.made or joined:
-        raise NothingToDo(f"data folder {data} is node {held.node} of this cluster already: `dwd serve` runs it")
+        raise NothingToDo(
+            f"data directory {data} is already node {held.node} of this cluster; start it with `dwd serve`"
+        )
 
 
 def _ask(cluster: ClusterFolder, token: JoinToken, settings: NodeSettings) -> JoinAccepted:
@@ -145,14 +147,14 @@ def _ask(cluster: ClusterFolder, token: JoinToken, settings: NodeSettings) -> Jo
 
 
 def _chosen(data: Path, accepted: JoinAccepted) -> ServeOptions:
-    """Each node places what it writes, so all must know what is to be survived."""
+    """Return the cluster's placement settings. Every node needs them, since each places its own writes."""
     said = accepted.choices
     options = ServeOptions(data, tier=said.tier, availability=said.availability, failure_domain=said.failure_domain)
     return attrs.evolve(options, protection=accepted.protection.name) if options.unmet(accepted.protection) else options
 
 
 def _joined(accepted: JoinAccepted, written: Sequence[str]) -> VolumeIdentity:
-    """What the folder is once it is made."""
+    """Return the identity of the newly joined node."""
     places = tuple(
         BrickPlace(BrickId(number), path) for number, path in zip(brick_range(accepted.node), written, strict=False)
     )
@@ -162,7 +164,7 @@ def _joined(accepted: JoinAccepted, written: Sequence[str]) -> VolumeIdentity:
 def _written(bricks: Sequence[Path]) -> Sequence[str]:
     written = [written_path(str(path)) for path in bricks] or [f"bricks/{number}" for number in range(_BRICKS)]
     if len(set(written)) != len(written):
-        raise BadConfig("a brick is named twice")
+        raise BadConfig("the same brick is listed more than once")
     return written
 
 
@@ -176,7 +178,7 @@ def _owned(data: Path) -> Iterator[DataFolder]:
 
 
 def _settings(request: InitRequest | JoinCommand, *, witness: bool) -> NodeSettings:
-    """What was said of the node, checked."""
+    """Validate the request and return the node's settings."""
     check_node_name(request.name)
     Labels(request.region, request.zone, request.rack).domain(request.name)
     listen = parse_address(request.listen)
@@ -185,12 +187,14 @@ def _settings(request: InitRequest | JoinCommand, *, witness: bool) -> NodeSetti
 
 
 def _address(listen: Address, said: str) -> Address:
-    """Where the others find who listens there."""
+    """Return the address to advertise to peers for a listen address."""
     address = parse_address(said) if said else listen
     if not address.is_anywhere:
         return address
     if said:
-        raise BadConfig(f"address {said!r}: other nodes must be able to dial it; name this machine's own address")
+        raise BadConfig(
+            f"address {said!r} is a wildcard that other nodes cannot connect to; specify this machine's own address"
+        )
     return attrs.evolve(listen, host=own_host())
 
 

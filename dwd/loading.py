@@ -1,6 +1,7 @@
-"""Load modules without the garbage collector: it would look at all that is loaded again and again, and find nothing.
+"""Fast imports, with the garbage collector disabled.
 
-That was a third of the time that a command, a daemon or a mount takes to start.
+Collections during import rescan every loaded object and free nothing. They would take a third of the startup time of a
+command, daemon or mount.
 """
 
 import gc
@@ -10,7 +11,10 @@ from contextlib import contextmanager
 
 @contextmanager
 def loading() -> Iterator[None]:
-    """Import in here, before the process has begun its work: what is there at the end is never collected."""
+    """Disable garbage collection while importing. Use only at startup.
+
+    Objects that exist when the block exits are frozen and never collected.
+    """
     gc.disable()
     try:
         yield

@@ -1,11 +1,12 @@
-"""The log of a daemon or a mount: a line for people, or a JSON object, for each event; rate-limited, with request ids.
+"""Log formatting for the daemon and mounts: console or JSON lines, with rate limiting and request ids.
 
-Rules: an event is what its call in the code says before anything is filled in, so lines can be counted and searched by
-it; one event is written BURST times a minute at most, and then says how often it was not; what an audit says is never
-left out. No file of a volume is named, and none of its bytes are told: whoever logs sees to that. One line is one
-event: what a text has of line ends and other control characters is escaped.
+An event is identified by its message template, so lines can be counted and searched by it. Each event is written at
+most BURST times per minute, after which the number of suppressed lines is reported. Audit records are never suppressed.
+Callers must not log the names or contents of files in a volume. Each event is one line: newlines and other control
+characters are escaped.
 
-The standard library's logging does it: structlog takes a third of a second of each start, as long as all else.
+This uses the standard library's logging because structlog adds a third of a second to each start, as much as everything
+else together.
 """
 
 import logging
@@ -21,18 +22,18 @@ from dwd.model.request_id import REQUEST_ID
 from dwd.model.shown import shown_text
 
 LogFormat: TypeAlias = Literal["console", "json"]
-FIELDS: Final = "fields"  # of a record: what is said in JSON besides the sentence, by name
-NEVER_DROPPED: Final = "never_dropped"  # of a record: it is no matter how many there are
+FIELDS: Final = "fields"  # record attribute: extra named fields for JSON output
+NEVER_DROPPED: Final = "never_dropped"  # record attribute: exempt from rate limiting
 BURST: Final = 20
 PERIOD_S: Final = 60.0
-EVENTS_MAX: Final = 1024  # that are counted at a time; the one that began first is forgotten
-_ANY: Final = "%s"  # says nothing of the event: the code of a finding is it, or the text itself
+EVENTS_MAX: Final = 1024  # events tracked at once; the oldest window is evicted
+_ANY: Final = "%s"  # generic template; the event is then the health code, or the message itself
 _TEXT_MAX: Final = 80
 
 
 @attrs.define
 class _Window:
-    """A minute of one event."""
+    """The one-minute rate limit window of one event."""
 
     begun: float
     written: int = 0
@@ -40,7 +41,7 @@ class _Window:
 
 
 class RateLimit(logging.Filter):
-    """Leaves out what is repeated. The first line of the next minute says how much that was."""
+    """A filter that suppresses repeated events. The first line of the next window reports how many."""
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         super().__init__()
@@ -48,7 +49,7 @@ class RateLimit(logging.Filter):
         self._windows: dict[tuple[str, str], _Window] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether it is written."""
+        """Return whether the record should be written."""
         if getattr(record, NEVER_DROPPED, False):
             return True
         key, now = (record.name, _event(record)), self._now()
@@ -67,24 +68,28 @@ class RateLimit(logging.Filter):
 
 
 class ConsoleLines(logging.Formatter):
-    """`time LEVEL text [request] (n like it left out)`."""
+    """The console format: `time LEVEL text [request] (n similar messages suppressed)`."""
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)s %(message)s")
 
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging's name
-        """One line; a trace follows it."""
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # overrides logging.Formatter
+        """Format the record as one line. Any traceback follows it."""
         line = shown_text(super().formatMessage(record))
         request, left_out = REQUEST_ID.get(), _left_out(record)
         line += f" [request {request}]" if request else ""
-        return line + (f" ({left_out} like it left out)" if left_out else "")
+        return line + (f" ({left_out} similar messages suppressed)" if left_out else "")
 
 
 class JsonLines(logging.Formatter):
-    """An object: time, level, logger, event, message; request, left_out, trace and own fields if there are any."""
+    """The JSON format: one object per line.
+
+    Every object has time, level, logger, event and message. It also has request, left_out, trace and the record's extra
+    fields where they apply.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
+        """Format the record as one line of JSON."""
         said: dict[str, object] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
@@ -104,7 +109,7 @@ class JsonLines(logging.Formatter):
 
 
 def start_logging(form: LogFormat, stream: TextIO | None = None) -> None:
-    """From now on this process logs so; None: to stderr."""
+    """Configure logging for this process. The default stream is stderr."""
     handler = logging.StreamHandler(stream)
     handler.setFormatter(JsonLines() if form == "json" else ConsoleLines())
     handler.addFilter(RateLimit())
@@ -124,7 +129,7 @@ def _left_out(record: logging.LogRecord) -> int:
 
 
 def _encodable(said: dict[str, object]) -> dict[str, object]:
-    """Text of any bytes: what is no Unicode is escaped."""
+    """Escape characters in string values that cannot be encoded as UTF-8."""
     return {
         name: value.encode("utf-8", "backslashreplace").decode() if isinstance(value, str) else value
         for name, value in said.items()

@@ -1,6 +1,6 @@
-"""A node: an open volume with its services, from its data folder.
+"""Opening a node: its data directory, volume and services.
 
-open_node() builds it in the order in which one thing needs the other, and takes it down again.
+open_node() builds the components in dependency order and tears them down on exit.
 """
 
 import logging
@@ -45,15 +45,15 @@ _STOP_S_MAX = 20.0
 
 @asynccontextmanager
 async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIterator[Node]:
-    """Open the volume of a data folder; without `existing`, make one where there is none.
+    """Open the volume in a data directory, creating one if there is none and `existing` is false.
 
     Raises:
-        Refusal, Fault: it cannot be opened; nothing that was there has changed.
+        Refusal, Fault: the volume cannot be opened; existing data is unchanged.
     """
-    # What can be refused is refused before the first byte is written, the lock's file included.
+    # Validate before writing anything, including the lock file.
     found = find_volume(options.data, options.brick_paths)
     if found is None and existing:
-        raise CorruptStore(f"{options.data} holds no volume")
+        raise CorruptStore(f"{options.data} contains no volume")
     planned = None if found else _planned(options)
     async with AsyncExitStack() as stack:
         folder = DataFolder.open(options.data)
@@ -69,7 +69,9 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
             if not folder.store.exists():
                 SqliteStore.create(folder.store, identity.volume)
         elif found.held not in {None, identity}:
-            _log.warning("bricks of %s have changed places; each is taken for what it says", identity.volume.hex())
+            _log.warning(
+                "bricks of volume %s have changed paths; each was identified by its superblock", identity.volume.hex()
+            )
             folder.put_identity(identity)
         bricks = open_bricks(folder, identity)
         for brick in bricks.values():
@@ -81,7 +83,9 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         node = await _build(folder, made, bricks, opened, options)
         stack.callback(node.bricks.close)
         if found.held not in {None, identity}:
-            node.mounts.notices.append("bricks have changed places; each is taken for what it says: see `dwd brick ls`")
+            node.mounts.notices.append(
+                "bricks have changed paths and were identified by their superblocks; see `dwd brick ls`"
+            )
         if not identity.made:
             folder.put_identity(made)
             opened.mirrors.identity_changed(made)
@@ -91,9 +95,9 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
 
 
 def _begun(folder: DataFolder, planned: VolumeIdentity | None, options: ServeOptions) -> Found:
-    """A new volume, in the making. Raises CorruptStore: the volume that was there has gone."""
+    """Begin creating a new volume. Raises CorruptStore if an existing volume has just disappeared."""
     if planned is None:
-        raise CorruptStore(f"{folder.path} held a volume a moment ago, and now it holds none")
+        raise CorruptStore(f"the volume in {folder.path} disappeared while it was being opened")
     keep_choices(options)
     folder.put_identity(planned)
     return Found(planned, None, None, planned)
@@ -111,7 +115,7 @@ async def _build(
     opened: OpenMetadata,
     options: ServeOptions,
 ) -> Node:
-    """Apply the log over the store, and connect the services."""
+    """Replay the log onto the state store and connect the services."""
     store, recovery, policy = opened.store, opened.recovery, options.policy
     made_with = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE else None
     peering = Peering(folder.path, identity, SystemClock())

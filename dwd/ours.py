@@ -1,4 +1,4 @@
-"""What of this node the others have to do with."""
+"""Local services used by the peer RPC layer."""
 
 from collections.abc import Awaitable, Callable
 
@@ -20,22 +20,22 @@ from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 @attrs.frozen
 class Ours:
-    """The services that they reach, or that reach them."""
+    """The local services that peers call, or that call peers."""
 
     consensus: Consensus
     metadata: Metadata
     reaper: Reaper
     orphans: Orphanage
     damage: DamageReports
-    find_brick: Callable[[BrickId], Brick | None]  # of this node only
+    find_brick: Callable[[BrickId], Brick | None]  # local bricks only
     join: Callable[[JoinRequest], Awaitable[JoinAccepted]]
     join_region: Callable[[JoinRegion], Awaitable[RegionAccepted]]
     region_services: RegionServices
     admin: Callable[[str, bytes], Awaitable[bytes]]
-    begun: Callable[[], Awaitable[None]]  # after this node has become one of a cluster, while it runs
+    begun: Callable[[], Awaitable[None]]  # called when the running node becomes a cluster member
     tracing: Tracing
 
     @property
     def state(self) -> State:
-        """The namespace."""
+        """The replicated metadata state."""
         return self.metadata.state

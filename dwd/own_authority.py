@@ -1,4 +1,4 @@
-"""What of a node has to do with the cluster's authority: its files, its certificate, its connections."""
+"""A node's part in CA rotation: its CA files, its certificate and its connections."""
 
 from collections.abc import Awaitable, Callable, Iterable
 
@@ -24,7 +24,7 @@ from dwd.wire.peer_messages import AuthorityStanding, TakeAuthority
 
 @attrs.define(eq=False)
 class NodeAuthority:
-    """The port OwnAuthority."""
+    """The implementation of the `OwnAuthority` port."""
 
     _volume: VolumeId
     _clock: WallClock
@@ -35,42 +35,42 @@ class NodeAuthority:
     _links: PeerLinks
     _lines: Callable[[], Iterable[BrickLines]]
     _leader: Callable[[], NodeId]
-    _renew: Callable[[], Awaitable[None]]  # this node's certificate, by the authority that signs
-    gateway: PeerGateway | None = None  # once it listens
+    _renew: Callable[[], Awaitable[None]]  # renews this node's certificate from the signing CA
+    gateway: PeerGateway | None = None  # set once the node is listening
     _writing: trio.Lock = attrs.field(factory=trio.Lock)
 
     def fingerprint(self, certificate: bytes) -> bytes:
-        """What an authority is known by. Raises CorruptIdentity."""
+        """Return the fingerprint of a CA certificate. Raises CorruptIdentity."""
         return certificates.fingerprint(certificate)
 
     async def standing(self) -> AuthorityStanding:
-        """How it stands here. Raises CorruptIdentity."""
+        """Return this node's CA status. Raises CorruptIdentity."""
         current = self._links.are_current and all(lines.are_current for lines in self._lines())
         async with self._writing:
             return await trio.to_thread.run_sync(lambda: self._folder.authorities.standing(current=current))
 
     async def make(self) -> tuple[bytes, bytes]:
-        """A new authority, which is kept here: certificate and key (PEM). Raises StoreFailed."""
+        """Create and store a new CA, and return its certificate and key (PEM). Raises StoreFailed."""
         made = certificates.make_authority(self._volume, self._clock.now_ns())
         await self._keep(made)
         return made.certificate, made.key
 
     async def keep(self, sender: NodeId, request: TakeAuthority) -> None:
-        """One that another node has made.
+        """Store a CA created by another node.
 
         Raises:
-            NotLeader: that one does not lead, as far as is known here: whoever leads may have made another since.
-            BadRequest: it is none.
-            NodesAway: this node is in the midst of a change to another one.
-            StoreFailed: it cannot be kept.
+            NotLeader: the sender is not the known leader, and the leader may have created another CA since.
+            BadRequest: the CA is invalid.
+            NodesAway: this node is in the middle of a rotation to a different CA.
+            StoreFailed: the CA cannot be stored.
         """
         if sender != self._leader():
-            raise NotLeader(f"node {sender} does not lead, as far as is known there")
+            raise NotLeader(f"node {sender} is not the leader known to the receiving node")
         offered = Authority(request.certificate, request.key)
         certificates.check_authority(offered, self._volume)
         record = self._state.authority()
         if record is not None and is_rotating(self._state) and record.new != offered.certificate:
-            raise NodesAway("it is in the midst of a change to another authority")
+            raise NodesAway("a rotation to a different certificate authority is in progress")
         await self._keep(offered)
 
     async def _keep(self, authority: Authority) -> None:
@@ -78,13 +78,13 @@ class NodeAuthority:
             await trio.to_thread.run_sync(self._folder.authorities.offer, authority)
 
     async def key_of(self, certificate: bytes) -> bytes:
-        """The key (PEM) of an authority, if it is here; else nothing. Raises CorruptIdentity."""
+        """Return the key (PEM) of a CA, or b"" if this node does not have it. Raises CorruptIdentity."""
         async with self._writing:
             found = await trio.to_thread.run_sync(self._folder.authorities.find, certificate)
         return b"" if found is None else found.key
 
     async def do(self, step: Step, certificate: bytes) -> None:
-        """What comes next in the change to an authority. Raises DwError: it cannot be done now."""
+        """Perform one step of the rotation to a CA. Raises DwError if the step cannot be done now."""
         if step is Step.SHOW_NEW:
             await self._renew()
             self._renew_links()
@@ -108,7 +108,7 @@ class NodeAuthority:
             files.trust_only(certificate)
 
     def _renew_links(self) -> None:
-        """Links that were dialled before show what was shown then."""
+        """Reconnect to peers, because existing connections still use the old certificate."""
         self._links.renew()
         for lines in self._lines():
             lines.renew()

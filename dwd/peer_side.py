@@ -1,4 +1,4 @@
-"""A node's part in a cluster: its port, its links, its certificate, and the way of operations to the leader."""
+"""Wiring of a cluster member: its peer listener, connections, certificate and routing to the leader."""
 
 import logging
 from collections.abc import Sequence
@@ -41,11 +41,11 @@ _RENEWAL_LOOK_S: Final = 3600.0
 
 
 def make_side(data: Path, volume: VolumeId, node: NodeId, clock: WallClock, listen: str | None) -> None:
-    """Make a node that is alone the first of a cluster. Blocks.
+    """Convert a standalone node into the first node of a cluster. Blocks.
 
     Raises:
-        DataBusy, BadConfig: it cannot listen there.
-        StoreFailed: that cannot be written down.
+        DataBusy, BadConfig: the node cannot listen on that address.
+        StoreFailed: the cluster settings cannot be written.
     """
     address, here = free_address(listen), Labels()
     settings = NodeSettings(own_name(node), address, address, here.region, here.zone, here.rack, witness=False)
@@ -53,7 +53,7 @@ def make_side(data: Path, volume: VolumeId, node: NodeId, clock: WallClock, list
 
 
 class PeerSide:
-    """Of a node that is one of a cluster."""
+    """The peer networking components of a cluster member."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class PeerSide:
         others: Others,
         regions: OtherRegions,
     ) -> None:
-        """Raises CorruptIdentity, FormatTooNew, NotTrusted: the folder cannot be used."""
+        """Load the cluster directory. Raises CorruptIdentity, FormatTooNew or NotTrusted if it is unusable."""
         self._folder = folder
         self._clock = clock
         self._volume = volume
@@ -77,7 +77,7 @@ class PeerSide:
         self._lines: dict[NodeId, BrickLines] = {}
         self._news = trio.Event()
         self._renewing = trio.Lock()
-        self._gateway: PeerGateway | None = None  # once it listens
+        self._gateway: PeerGateway | None = None  # set once the node is listening
         self._links = PeerLinks(self._credentials, ours.consensus.unreachable)
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, ours.state))
         forwarding = PeerForwarding(others, ours.metadata.early)
@@ -108,7 +108,7 @@ class PeerSide:
         self.regions_changed()
 
     async def run(self) -> None:
-        """For ever. Raises DataBusy, BadConfig: it cannot listen."""
+        """Serve peers until canceled. Raises DataBusy or BadConfig if the node cannot listen."""
         address = parse_address(self.settings.listen)
         async with (
             open_peer_listener(address.host, address.port, self._credentials) as listener,
@@ -124,7 +124,7 @@ class PeerSide:
             nursery.start_soon(self._follow_addresses, gateway)
             nursery.start_soon(self._renew)
             nursery.start_soon(self.following.run)
-            _log.info("node %d listens for others at %s", self._node, self.settings.listen)
+            _log.info("node %d is listening for peers at %s", self._node, self.settings.listen)
             self.listening.set()
 
     def _services(self) -> PeerServices:
@@ -160,21 +160,21 @@ class PeerSide:
 
     @property
     def oldest_s(self) -> float:
-        """For how long an operation of this node has had no outcome."""
+        """The age in seconds of this node's oldest operation that has no outcome yet."""
         return self._router.oldest_s
 
     @property
     def issuer(self) -> CertificateIssuer:
-        """The cluster's authority; a witness has no key of it."""
+        """The cluster's CA. A witness does not have its key."""
         return self._issuer
 
     @property
     def authorities(self) -> bytes:
-        """The certificates (PEM) of all that count here."""
+        """The certificates (PEM) of all CAs that this node trusts."""
         return self._credentials.authority
 
     def regions_changed(self) -> None:
-        """Whose authorities count on connections of other regions, and who is dialled."""
+        """Update the trusted CAs and the connections of remote regions after the region table changes."""
         self._region_links.end_those_to_removed()
         others = [one for one in region_rows.regions(self._ours.state) if one.is_present and one.authority]
         self._credentials.trust_regions({one.volume: one.authority for one in others if _can_be_read(one)})
@@ -182,35 +182,36 @@ class PeerSide:
             self._gateway.hang_up_distrusted()
 
     def _is_member(self, node: NodeId) -> bool:
-        """One that we have not heard of yet may well be, with a certificate of ours; what it says of Raft is heard.
+        """Return whether to accept Raft messages from a node that has a valid certificate.
 
-        Else a node that is far behind would refuse a leader that joined since, and never catch up.
+        A node with no record yet is accepted. Otherwise a node that is far behind would reject a leader that joined
+        later, and would never catch up.
         """
         record = self._ours.state.find_node(node)
         return record is None or record.is_present
 
     def _is_known(self, node: NodeId) -> bool:
-        """Whether it may call, and reach our bricks: what changes something waits until we have its record.
+        """Return whether a node may make calls and access local bricks, which requires its record.
 
-        That is logged before its certificate is issued, so nobody is kept out for good: it calls again. An unknown one
-        has a certificate of before a restore from a backup, or one that was made with a stolen key. Until our own
-        record is here we know of nobody, and refuse nobody: this node has just joined.
+        The record is logged before the node's certificate is issued, so a legitimate node succeeds on a retry. A node
+        that stays unknown has a certificate that predates a restore from backup, or one made with a stolen key. Until
+        this node has its own record it has only just joined and knows no other nodes, so it rejects none.
         """
         state = self._ours.state
         return state.find_node(node) is not None or state.find_node(self._node) is None
 
     def _let_go_by(self, node: NodeId, numbers: Sequence[InodeNumber]) -> None:
         if not self._ours.consensus.leads:
-            raise NotLeader(f"node {self._node} does not lead")
+            raise NotLeader(f"node {self._node} is not the leader")
         self._ours.reaper.let_go(node, numbers)
 
     def _found_damaged(self, shards: Sequence[Shard]) -> None:
         if not self._ours.consensus.leads:
-            raise NotLeader(f"node {self._node} does not lead")
+            raise NotLeader(f"node {self._node} is not the leader")
         self._ours.damage.heard(shards)
 
     async def _follow_the_lead(self) -> None:
-        """What others were told or asked is said again to who leads now."""
+        """Resend pending requests and notifications whenever the leader changes."""
         standing = self._ours.consensus.standing
         last = None
         while True:
@@ -233,13 +234,13 @@ class PeerSide:
             await news.wait()
 
     def nodes_changed(self) -> None:
-        """The table of nodes says something else."""
+        """Update the peer addresses after the node table changes."""
         self._addresses |= {node.id: node.address for node in self._ours.state.nodes() if node.is_present}
         self._news.set()
         self._news = trio.Event()
 
     async def _renew(self) -> None:
-        """The certificate, when a third of its time is left."""
+        """Renew this node's certificate when a third of its lifetime remains."""
         while True:
             try:
                 request = await trio.to_thread.run_sync(self._folder.renewal_request, self._clock)
@@ -247,21 +248,24 @@ class PeerSide:
                     await self._until_one_issues()
                     await self._renew_with(request)
             except DwError as failure:
-                _log.warning("the certificate of this node cannot be renewed now: %s", failure)
+                _log.warning("cannot renew this node's certificate yet: %s", failure)
             await trio.sleep(_RENEWAL_LOOK_S)
 
     async def _until_one_issues(self) -> None:
-        """A witness asks the leader, and knows none at its start: the next look is an hour away."""
+        """Wait until a certificate can be issued, since the next renewal check is an hour away.
+
+        A witness must ask the leader, and does not know the leader at startup.
+        """
         if not self._issuer.ca_key:
             consensus = self._ours.consensus
             await consensus.standing.until(lambda: consensus.leader not in {NodeId(0), self._node})
 
     async def _renew_now(self) -> None:
-        """Whatever time is left: by the authority that signs now. Raises DwError."""
+        """Renew the certificate from the current signing CA, regardless of its expiry. Raises DwError."""
         await self._renew_with(await trio.to_thread.run_sync(self._folder.new_request))
 
     async def _renew_with(self, request: bytes) -> None:
-        """One at a time: what the old authority has issued must not come after what the new one has."""
+        """Renew under a lock, so that a certificate from the old CA cannot replace one from the new CA."""
         async with self._renewing:
             await trio.to_thread.run_sync(self._folder.renew, await self._issue(request))
             self._credentials.reload()
@@ -271,11 +275,11 @@ class PeerSide:
             return self._issuer.issue(self._node, request)
         reply, _ = await self._others.ask(self._ours.consensus.leader, RenewRequest(request), _ANSWER_S_MAX)
         if not isinstance(reply, Renewed):
-            raise BadRequest(f"a certificate was asked for, and {type(reply).__name__} came")
+            raise BadRequest(f"expected a certificate in the reply, but got {type(reply).__name__}")
         return reply.certificate
 
     def open_brick(self, record: BrickRecord) -> Brick:
-        """Reach a brick of another node. Blocks. Raises BrickFault, or a Refusal."""
+        """Open a brick on another node. Blocks. Raises BrickFault or a Refusal."""
         lines = self._lines.get(record.node)
         if lines is None:
             made = BrickLines(self._credentials, record.node, partial(self._address_of, record.node))
@@ -287,10 +291,10 @@ class PeerSide:
 
 
 def _can_be_read(region: RegionRecord) -> bool:
-    """What another region says of itself must not end this daemon."""
+    """Return whether a region's CA certificates parse. Bad remote data must not crash this daemon."""
     try:
         each_of(region.authority)
     except CorruptIdentity as fault:
-        _log.warning("region %s says of its authority what cannot be read, and is not let in: %s", region.name, fault)
+        _log.warning("rejecting region %s because its CA certificate cannot be read: %s", region.name, fault)
         return False
     return True

@@ -1,7 +1,7 @@
-"""The other nodes, as this one has to do with them, whether or not there are any.
+"""A node's interface to its peers, whether or not it has any.
 
-A node that is alone does nothing with it until somebody wants to join: then it begins to listen, for good. What that
-takes (peer_side.py, and with it a library for certificates) is loaded only then.
+A standalone node does not use it until another node is to join. It then starts listening, permanently. The code for
+that (dwd.peer_side and the cryptography library) is imported only at that point.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -37,10 +37,10 @@ _ELECTION_S_MAX: Final = 3.0
 
 
 class Peering:
-    """One for each node."""
+    """The peer interface of one node."""
 
     def __init__(self, data: Path, identity: VolumeIdentity, clock: WallClock) -> None:
-        """`data`: the data folder."""
+        """Create the interface for the node whose data directory is `data`."""
         self._data = data
         self._volume = identity.volume
         self._node = identity.node
@@ -55,17 +55,20 @@ class Peering:
 
     @property
     def is_member(self) -> bool:
-        """Whether this node is one of a cluster, if only of one node yet."""
+        """Whether this node belongs to a cluster, even a single-node one."""
         return self._side is not None or (self._data / _FOLDER).is_dir()
 
     def stands_in(self, area: Area) -> bool:
-        """Whether this node does; one that is alone stands everywhere. Raises CorruptIdentity, FormatTooNew."""
+        """Return whether this node is in `area`; a standalone node always is.
+
+        Raises CorruptIdentity, FormatTooNew.
+        """
         settings = self._read_settings()
         return settings is None or area.holds(settings.region, settings.zone, settings.rack)
 
     @property
     def is_witness(self) -> bool:
-        """Whether this node joined as one. Raises CorruptIdentity, FormatTooNew."""
+        """Whether this node joined as a witness. Raises CorruptIdentity, FormatTooNew."""
         settings = self.settings or self._read_settings()
         return settings is not None and settings.witness
 
@@ -77,10 +80,10 @@ class Peering:
         return ClusterFolder(self._data).settings()
 
     def bind(self, ours: Ours) -> None:
-        """Name what the others have to do with; a node of a cluster can reach them from now on.
+        """Register the local services that peers use. A cluster member can reach its peers afterward.
 
         Raises:
-            CorruptIdentity, FormatTooNew, NotTrusted: the folder of the cluster cannot be used.
+            CorruptIdentity, FormatTooNew, NotTrusted: the cluster directory is unusable.
         """
         self._ours = ours
         self._bound_at = trio.current_time()
@@ -96,48 +99,48 @@ class Peering:
         return self._side
 
     async def run(self) -> None:
-        """For ever."""
+        """Wait until this node is a cluster member, then serve peers until canceled."""
         await self._begun.wait()
         if self._side is not None:
             await self._side.run()
 
-    # -- The port Listening --------------------------------------------------------------------------------------------
+    # -- The Listening port --
 
     @property
     def settings(self) -> NodeSettings | None:
-        """What this node was called and told; None: it is alone."""
+        """This node's name, addresses and location, or None if it is standalone."""
         return None if self._side is None else self._side.settings
 
     @property
     def address(self) -> str | None:
-        """Where the others find this node; None: it does not listen."""
+        """The address advertised to peers, or None if this node is not listening."""
         return None if self._side is None else self._side.settings.address
 
     @property
     def issuer(self) -> CertificateIssuer:
-        """The cluster's authority. Raises BadRequest: this node is none of a cluster."""
+        """The cluster's CA. Raises BadRequest if this node is not in a cluster."""
         if self._side is None:
-            raise BadRequest(f"node {self._node} is not one of a cluster")
+            raise BadRequest(f"node {self._node} is not a cluster member")
         return self._side.issuer
 
     @property
     def authorities(self) -> bytes:
-        """The certificates (PEM) of the authorities that count here; none: this node is none of a cluster."""
+        """The certificates (PEM) of the trusted CAs; empty if this node is not in a cluster."""
         return b"" if self._side is None else self._side.authorities
 
     @property
     def own_authority(self) -> OwnAuthority:
-        """What of this node has to do with it. Raises BadRequest: this node is none of a cluster."""
+        """This node's CA rotation interface. Raises BadRequest if this node is not in a cluster."""
         if self._side is None:
-            raise BadRequest(f"node {self._node} is not one of a cluster")
+            raise BadRequest(f"node {self._node} is not a cluster member")
         return self._side.own_authority
 
     async def begin(self, listen: str | None) -> str:
-        """Make this node one that others can join, for good; returns its address.
+        """Start listening for peers, permanently, so that other nodes can join. Return the advertised address.
 
         Raises:
-            BadConfig, DataBusy: it cannot listen there.
-            StoreFailed: that cannot be written down.
+            BadConfig, DataBusy: the node cannot listen on that address.
+            StoreFailed: the cluster settings cannot be written.
         """
         async with self._beginning:
             if self._side is None and self._ours is not None:
@@ -148,32 +151,35 @@ class Peering:
                 await self._ours.begun()
             return self.address or ""
 
-    # -- To the others -------------------------------------------------------------------------------------------------
+    # -- Calls to peers --
 
     def is_heard(self, node: NodeId) -> bool:
-        """Whether a link to it stands; of this node itself: yes."""
+        """Return whether a node is connected. Always true for this node."""
         return node == self._node or (self.others.links is not None and node in self.others.links.connected())
 
     def _leader(self) -> NodeId:
-        """Who leads, if it is another node. Raises NotLeader: that is not known."""
+        """Return the leader's id. Raises NotLeader if the leader is unknown or is this node."""
         leader = 0 if self._ours is None else self._ours.consensus.leader
         if leader in {0, self._node}:
-            raise NotLeader("no node of the cluster is known to lead at the moment; see `dwd node ls`")
+            raise NotLeader("the cluster currently has no known leader; see `dwd node ls`")
         return NodeId(leader)
 
     async def let_go(self, numbers: Sequence[InodeNumber]) -> None:
-        """Tell whoever leads that no mount of this node holds these. Raises DwError."""
+        """Notify the leader that no mount on this node has these inodes open. Raises DwError."""
         if self._ours is not None and self._ours.consensus.leads:
             self._ours.reaper.let_go(self._node, numbers)
         else:
             await self.others.ask(self._leader(), LetGo(tuple(numbers)), _TOLD_S_MAX)
 
     async def tell_damage(self, shards: Sequence[tuple[SegmentId, ShardIndex]]) -> None:
-        """Tell whoever leads what could not be read here. Raises DwError."""
+        """Report unreadable shards to the leader. Raises DwError."""
         await self.others.ask(self._leader(), FoundDamaged(tuple(shards)), _TOLD_S_MAX)
 
     async def ask(self, verb: str, arguments: bytes) -> bytes:
-        """The report of a verb that the leader answers. Raises DwError; NotLeader, if it has lost the lead over it."""
+        """Forward an admin command to the leader and return the encoded report.
+
+        Raises DwError, including NotLeader if leadership changes before the reply.
+        """
         leader = self._leader()
         answers: list[bytes] = []
         failures: list[DwError] = []
@@ -187,45 +193,45 @@ class Peering:
         if failures:
             raise failures[0]
         if not answers:
-            raise NotLeader(f"node {leader} led when it was asked, and had not answered when it led no more")
+            raise NotLeader(f"node {leader} lost leadership before it replied")
         return answers[0]
 
     async def _when_it_leads_no_more(self, leader: NodeId, then: Callable[[], None]) -> None:
-        """One that hangs keeps its links, and answers nothing until they time out."""
+        """Call `then` once another node is leader. A hung leader keeps its connections until they time out."""
         if self._ours is not None:
             consensus = self._ours.consensus
             await consensus.standing.until(lambda: consensus.leader not in {NodeId(0), leader})
             then()
 
     async def ask_to_enter(self, token: JoinToken, request: JoinRegion) -> RegionAccepted:
-        """Ask the region that made a token to take this one in."""
+        """Ask the region that issued a token to admit this region to its group."""
         from dwd.adapters.joining import ask_to_enter  # noqa: PLC0415 - see above
 
         return await trio.to_thread.run_sync(ask_to_enter, token, request)
 
     def open_brick(self, record: BrickRecord) -> Brick:
-        """Reach a brick of another node. Blocks. Raises BrickFault, or a Refusal."""
+        """Open a brick on another node. Blocks. Raises BrickFault or a Refusal."""
         if self._side is None:
-            raise BrickFault(f"brick {record.id} is on node {record.node}, and this node has no links")
+            raise BrickFault(f"brick {record.id} is on node {record.node}, but this node has no peer connections")
         return self._side.open_brick(record)
 
     def nodes_changed(self) -> None:
-        """The table of nodes says something else."""
+        """Handle a change to the node table."""
         if self._side is not None:
             self._side.nodes_changed()
 
     def regions_changed(self) -> None:
-        """The table of regions says something else."""
+        """Handle a change to the region table."""
         if self._side is not None:
             self._side.regions_changed()
 
     def authority_changed(self) -> None:
-        """The record of the cluster's authority says something else."""
+        """Handle a change to the cluster's CA record."""
         if self._side is not None:
             self._side.following.changed()
 
     def stalled(self) -> str:
-        """Why nothing has been decided for a while; empty: it has been, or nobody had asked for anything."""
+        """Return why the cluster is making no progress, or "" if it is making progress or is idle."""
         if self._ours is None or self._side is None or self._ours.consensus.alone:
             return ""
         consensus = self._ours.consensus
@@ -233,28 +239,28 @@ class Peering:
         if max(silent_s, oldest_s) < STALLED_S:
             return ""
         if silent_s < STALLED_S:
-            what = f"what was asked of node {consensus.leader}, which leads, has had no outcome for {oldest_s:.0f} s"
+            what = f"a request to the leader, node {consensus.leader}, has been pending for {oldest_s:.0f} s"
         else:
-            ever = "since this node was started" if silent_s == float("inf") else f"for {silent_s:.0f} s"
-            what = f"no node of the cluster has led {ever}, so nothing can be decided"
+            ever = "since this node started" if silent_s == float("inf") else f"for {silent_s:.0f} s"
+            what = f"the cluster has had no leader {ever}, so no change can be committed"
         links = self.others.links
         states = () if links is None else links.states().values()
         away = [state.problem for state in states if state.problem]
         lost = self._recovering(consensus)
-        return "; ".join((what, *away, *lost, "bring back the nodes that are away: `dwd node ls`"))
+        return "; ".join((what, *away, *lost, "bring the offline nodes back online (see `dwd node ls`)"))
 
     def symptoms(self) -> Sequence[Symptom]:
-        """What is wrong at the moment."""
+        """Return the current cluster health problems."""
         if self._ours is None or self._ours.consensus.alone:
             return ()
         consensus, links = self._ours.consensus, self.others.links
         away = () if links is None else links.states().items()
         if any(isinstance(state.refusal, NotAMember) for _, state in away):
-            text = "this node was removed from the cluster: nothing here is served any more; see `dwd join`"
+            text = "this node was removed from the cluster and no longer serves requests; see `dwd join`"
             return (Symptom(health.NODE_REMOVED, f"node {self._node}", text),)
         silent = (
-            "no node is known to lead: most nodes are down, cannot be reached, or have lost part of their logs "
-            f"({health.NODE_RECOVERING.name}); what changes something waits"
+            "no known leader: a majority of nodes are down, unreachable or have lost part of their logs "
+            f"({health.NODE_RECOVERING.name}); changes are blocked"
         )
         return (
             *((Symptom(health.NO_LEADER, "cluster", silent),) if self._lacks_leader(consensus) else ()),
@@ -266,27 +272,31 @@ class Peering:
         )
 
     def _lacks_leader(self, consensus: Consensus) -> bool:
-        """Whether nobody leads, and an election would have ended: also one that a node's start has begun."""
+        """Return whether there has been no leader for longer than an election takes, counting from startup."""
         up_s = trio.current_time() - self._bound_at
         return not consensus.leader and min(up_s, consensus.standing.leaderless_s) > _ELECTION_S_MAX
 
     def _unreachable(self, node: NodeId, problem: str) -> Symptom:
-        """`problem` begins with the node's number and address."""
+        """Build the symptom for an unreachable node. `problem` starts with the node's id and address."""
         record = None if self._ours is None else self._ours.state.find_node(node)
         name = "" if record is None else f" ({record.name})"
         why = problem.removeprefix(f"node {node} ")
-        return Symptom(health.NODE_UNREACHABLE, f"node {node}", f"node {node}{name} cannot be reached: {why}")
+        return Symptom(health.NODE_UNREACHABLE, f"node {node}", f"node {node}{name} is unreachable: {why}")
 
     def _recovering(self, consensus: Consensus) -> Iterator[str]:
         if not consensus.recovering:
             return
-        lost = f"the log of node {self._node} was damaged where it may have held what others rely on: it does not vote"
+        lost = (
+            f"the log of node {self._node} was damaged and may have lost entries that other nodes rely on: it will "
+            "not vote"
+        )
         if consensus.leader:
-            yield f"{lost} until it has from node {consensus.leader}, which leads, what it may have lost"
+            yield f"{lost} until it has recovered them from the leader, node {consensus.leader}"
         else:
             yield (
-                f"{lost}, and no node leads from whom it could get that: while most voters are away or have lost part "
-                "of their logs nobody can be elected, for what is lost may have been the last copy"
+                f"{lost}, and there is no leader to recover them from; no leader can be elected while a majority "
+                "of voters are offline or have lost part of their logs, because the lost entries may have been "
+                "the last copy"
             )
 
     def _said(self, code: HealthCode, texts: Iterable[str]) -> Iterator[Symptom]:

@@ -1,7 +1,7 @@
-"""What the shell owes the cores and services: Protocols, with what each call promises.
+"""The interfaces (ports) that drivers implement for the cores and services, with their guarantees.
 
-Calls that may block say so; services run them in worker threads. An adapter raises Fault (or the
-Refusal that it names), never a bare OSError.
+Methods that can block say so, and services run them in worker threads. A driver raises `Fault`, or the `Refusal` that
+the method documents, and never a bare OSError.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -21,11 +21,11 @@ from dwd.wire.region_messages import RegionRequest
 
 @attrs.frozen
 class BrickSpace:
-    """Room of the file system that a brick stands on, in bytes."""
+    """The capacity of the file system that contains a brick, in bytes."""
 
     total: int
-    free: int  # for unprivileged users: the reserve of the file system itself is not ours
-    device: int  # st_dev: bricks with the same device share room and fate
+    free: int  # available to unprivileged users, excluding the file system's reserve
+    device: int  # st_dev; bricks on one device share free space and fail together
 
 
 class Brick(Protocol):
@@ -33,71 +33,72 @@ class Brick(Protocol):
 
     @property
     def id(self) -> BrickId:
-        """The identity in its superblock."""
+        """The brick id from its superblock."""
 
     @property
     def uuid(self) -> bytes:
-        """What tells it from every other folder that was ever given its id."""
+        """The UUID that distinguishes this brick from any other directory that was given the same id."""
 
     def probe(self) -> None:
-        """See that the folder is still there, and still this brick. Changes nothing. Blocks.
+        """Check that the directory still exists and is still this brick. Read-only. Blocks.
 
         Raises:
-            BrickFault: it is gone, or cannot be read.
-            VolumeMismatch: another brick lies in its place.
+            BrickFault: the directory is missing or unreadable.
+            VolumeMismatch: a different brick is at this path.
         """
 
     def close(self) -> None:
-        """Close the files that are kept open for reading; another read opens them anew."""
+        """Close the files cached for reading. A later read reopens them."""
 
     def write_shard(self, segment: SegmentId, index: ShardIndex, image: Sequence[bytes | memoryview]) -> None:
-        """Store a shard (header page, then body), durable when this returns, its name too. Blocks."""
+        """Store a shard (header page, then body). Its data and directory entry are durable on return. Blocks."""
 
     def read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int, *, wait: bool) -> Buffer | None:
-        """Bytes [offset, offset+length) of a shard's body, each block verified against its checksum.
+        """Read bytes [offset, offset+length) of a shard's body, verifying the checksum of each block.
 
-        With wait=False: None if the bytes are not in memory (never blocks on the disk).
+        With wait=False, never block on the disk, and return None if the data is not in memory.
 
         Raises:
-            CorruptShard: a checksum, the header or the length is wrong, or it is another shard.
-            ShardMissing: there is no such file.
+            CorruptShard: a checksum, the header or the length is wrong, or the file is a different shard.
+            ShardMissing: the shard file does not exist.
             BrickFault: the disk failed.
         """
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
-        """Fill a buffer, as long as the shard's body, with all of it, verified. Blocks. Raises as read()."""
+        """Read and verify a shard's entire body into a buffer of the same length. Blocks. Raises as read()."""
 
     def verify_shard(self, segment: SegmentId, index: ShardIndex) -> None:
-        """Read all of a shard and check it, header and every block. Blocks. Raises as read()."""
+        """Read an entire shard and verify its header and every block. Blocks. Raises as read()."""
 
     def remove_shard(self, segment: SegmentId, index: ShardIndex) -> None:
-        """Delete a shard; one that is not there is no error. Blocks."""
+        """Delete a shard. A missing shard is not an error. Blocks."""
 
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        """Every shard file here, in no order; files that are none are passed over. Blocks."""
+        """Yield every shard on the brick in no particular order, skipping other files. Blocks."""
 
     def set_aside(self, segment: SegmentId, index: ShardIndex) -> bool:
-        """Keep a shard out of sight for a grace; delete it if there is no room for that. Blocks. Raises BrickFault.
+        """Quarantine a shard for a grace period, or delete it if space is short. Blocks. Raises BrickFault.
 
-        False: it stays as it is, for the brick's node is too old to keep it. One that is not there is no error.
+        Return False and leave the shard in place if the brick's node runs a version without quarantine. A missing shard
+        is not an error.
         """
 
     def list_aside(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        """What was set aside, and may be there yet; 100,000 at most. Blocks. Raises BrickFault."""
+        """Yield up to 100,000 quarantined shards, some of which may be gone. Blocks. Raises BrickFault."""
 
     def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
-        """Let what was set aside count again, durably, if it is of the segment with this digest; whether it was.
+        """Durably restore a quarantined shard if its segment has this digest, and return whether it did.
 
         Blocks. Raises BrickFault.
         """
 
     def space(self) -> BrickSpace:
-        """Room on the device. Raises BrickFault."""
+        """Return the device's capacity and free space. Raises BrickFault."""
 
 
 @attrs.frozen
 class StoreStatistics:
-    """What a DurableStore holds in memory and has done since it was opened."""
+    """The memory use of a `DurableStore` and its activity since it was opened."""
 
     applied_index: LogIndex
     durable_index: LogIndex
@@ -105,125 +106,129 @@ class StoreStatistics:
     pending_bytes: int
     cached_rows: int
     cached_bytes: int
-    file_reads: int  # rows looked for in the file: everything before it missed
+    file_reads: int  # lookups that missed every in-memory layer and read the file
     flushes: int
     flushed_rows: int
 
 
 class DurableStore(Store, Protocol):
-    """A Store that survives: writes become durable in whole batches, in order, with their log index.
+    """A persistent `Store`. Writes become durable in atomic, ordered batches, each with its log index.
 
-    Changes gather in memory, where get() and range() see them at once. One thread owns the store; at a
-    border between commands it calls begin_flush(), a worker thread performs write_flush() while the
-    owner goes on reading and changing, and the owner calls end_flush(). The store sets no bound to
-    what is pending: its owner watches pending_rows and pending_bytes, flushes, and waits.
+    Changes accumulate in memory, where get() and range() see them immediately. One thread owns the store. Between
+    commands the owner calls begin_flush(); a worker thread then runs write_flush() while the owner continues to read
+    and write; finally the owner calls end_flush(). The store does not limit pending changes, so the owner must watch
+    pending_rows and pending_bytes, flush, and wait.
     """
 
     @property
     def durable_index(self) -> LogIndex:
-        """All commands up to here will be there after a power cut; the log may forget them."""
+        """The index up to which all commands survive a power failure. The log may discard them."""
 
     @property
     def applied_index(self) -> LogIndex:
-        """The last command whose effects are in the store (when opened: the last that survived)."""
+        """The index of the last command applied to the store; just after opening, the last durable one."""
 
     @property
     def pending_rows(self) -> int:
-        """Rows changed since the last flush began; each costs some 300 bytes of memory beyond its own."""
+        """The number of rows changed since the last flush began. Each has about 300 bytes of overhead."""
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of keys and values among them."""
+        """The total size of the keys and values of the pending rows."""
 
     def count_durable(self, start: bytes, end: bytes, most: int) -> int:
-        """How many rows of [start, end) are durable, up to `most`: much quicker than a range."""
+        """Count the durable rows in [start, end), up to `most`. Much faster than range()."""
 
     def collect(self, rows: dict[bytes, bytes | None] | None) -> None:
-        """From now on put each change into `rows` too, a removed row as None. Without `rows`: no more."""
+        """Also record each later change in `rows`, with None for a deleted row. Pass None to stop."""
 
     def mark_applied(self, index: LogIndex) -> None:
-        """Say that every effect of the commands up to `index` has been put: a batch may end here."""
+        """Record that all commands up to `index` are fully applied, so a batch may end here."""
 
     def begin_flush(self) -> bool:
-        """Set what is pending apart for write_flush(). Only right after mark_applied(). Never blocks.
+        """Freeze the pending changes for write_flush(). Call only right after mark_applied(). Never blocks.
 
-        False: all that was applied is durable already, and there is no flush to write or to end.
+        Return False if everything applied is already durable; there is then no flush to write or end.
         """
 
     def write_flush(self) -> None:
-        """Make that batch durable, whole, with its index. Blocks. Raises StoreFailed: the process must end."""
+        """Durably and atomically write the frozen batch with its index. Blocks.
+
+        Raises StoreFailed, after which the process must exit.
+        """
 
     def end_flush(self) -> None:
-        """Take note of a write_flush() that returned: durable_index rises. Never blocks."""
+        """Advance durable_index after write_flush() has returned. Never blocks."""
 
     def write_replacement(self, path: str) -> None:
-        """Put the content of another store's file in the place of all that is durable, or change nothing.
+        """Atomically replace all durable contents with those of another store's file.
 
-        Blocks: for a worker thread. The owner begins no flush meanwhile, and goes on reading what was.
+        Blocks; run it in a worker thread. Meanwhile the owner must not begin a flush, and continues to read the old
+        contents.
 
         Raises:
-            CorruptStore, VolumeMismatch, FormatTooNew: the file is no state of this volume.
-            StoreFailed: it is not durable. The process must end.
+            CorruptStore, VolumeMismatch, FormatTooNew: the file is not a usable state of this volume.
+            StoreFailed: the replacement is not durable. The process must exit.
         """
 
     def end_replacement(self) -> None:
-        """Take note of a write_replacement() that returned: both indices are the file's, and nothing is pending."""
+        """Finish write_replacement(): take both indexes from the new file and drop all pending changes."""
 
     def quick_check(self) -> list[str]:
-        """Read all that is durable, and say what is wrong with it (nothing: empty). Blocks: for a worker thread."""
+        """Read all durable data and return the problems found, if any. Blocks; run it in a worker thread."""
 
     def statistics(self) -> StoreStatistics:
-        """An immutable snapshot."""
+        """Return an immutable snapshot of the store's statistics."""
 
     def close(self) -> None:
-        """Let go of the files. What is pending is dropped: the log has it. Blocks."""
+        """Close the files. Pending changes are dropped, since the log still has them. Blocks."""
 
 
 @attrs.frozen(order=True)
 class WalEnd:
-    """How long a log is at least, when all that was appended is synced."""
+    """The minimum length of the WAL once everything appended has been synced."""
 
-    file: int  # the number of the last
-    length: int  # of that file
+    file: int  # number of the last file
+    length: int  # length of that file
 
 
 class Wal(Protocol):
-    """The log on disk: records are appended, made durable, and forgotten from the front."""
+    """The write-ahead log: records are appended, synced, and discarded from the front."""
 
     @property
     def appended_sequence(self) -> int:
-        """The last record that is in the file."""
+        """The sequence number of the last record written to the file."""
 
     @property
     def synced_sequence(self) -> int:
-        """The last record that survives a power cut."""
+        """The sequence number of the last record that survives a power failure."""
 
     @property
     def end(self) -> WalEnd:
-        """How long it is, with what was filled for records to come."""
+        """The length of the WAL, including space preallocated for future records."""
 
     def append(self, payload: bytes) -> None:
-        """Add one record; it is in the file (it survives a crash of the process) when this returns."""
+        """Append one record. On return it is in the file and survives a process crash."""
 
     def sync(self) -> None:
-        """Make every record appended so far survive a power cut. Blocks. A failure ends the process."""
+        """Make every record appended so far durable. Blocks. A failure terminates the process."""
 
     def forget_before(self, position: int) -> None:
-        """Files whose records all lie before the record with this sequence number may go. Blocks."""
+        """Allow deletion of the files whose records all precede sequence number `position`. Blocks."""
 
 
 @attrs.frozen
 class MirrorPlan:
-    """What is to be done about the mirrors of the metadata."""
+    """The metadata mirrors to remove, add and refresh."""
 
     leave: tuple[BrickId, ...] = ()
     join: tuple[BrickId, ...] = ()
-    renew: tuple[BrickId, ...] = ()  # their logs have grown long: a new snapshot is due
+    renew: tuple[BrickId, ...] = ()  # mirrors whose logs are long enough to need a new snapshot
 
 
 @attrs.frozen
 class Rot:
-    """Damage on a brick in what is no shard."""
+    """Corruption on a brick outside its shards: in a metadata mirror or a superblock."""
 
     brick: BrickId
     what: Literal["mirror", "superblock"]
@@ -231,84 +236,91 @@ class Rot:
 
 
 class Mirrors(Protocol):
-    """The copies of log and state store on bricks (DESIGN D5). What fails is given up, said, and tried again later.
+    """The copies of the log and state store kept on bricks.
 
-    To join: begin_joining(), fill(), follow(); then flush the state store, and admit().
+    A mirror that fails is dropped, reported and retried later. To add a mirror, call begin_joining(), fill() and
+    follow(), then flush the state store and call admit().
     """
 
     def survey(self, losses: int) -> MirrorPlan:
-        """Look at every brick. `losses`: the bricks that the strongest policy may lose. Blocks."""
+        """Probe every brick and plan the mirror changes. Blocks.
+
+        `losses` is the number of brick failures that the strongest policy tolerates.
+        """
 
     def verify(self, *, mend: bool) -> list[Rot]:
-        """Read all mirrors and superblocks. Blocks. A mirror is mended by joining anew: the next survey() says so."""
+        """Verify all mirrors and superblocks. Blocks.
+
+        A mirror is repaired by adding it again, which the next survey() requests.
+        """
 
     def leave(self, brick: BrickId) -> None:
-        """End a mirror that is not wanted there any more. Never blocks."""
+        """Remove a mirror that is no longer wanted on this brick. Never blocks."""
 
     def begin_joining(self, brick: BrickId, cut: bytes) -> None:
-        """Keep every record from now on for a new mirror; `cut` stands for all before. Never blocks."""
+        """Start retaining records for a new mirror; `cut` stands in for all earlier ones. Never blocks."""
 
     def fill(self, brick: BrickId) -> bool:
-        """Begin the new mirror's log. Blocks. False: it is given up."""
+        """Create the new mirror's log. Blocks. Return False if the mirror was dropped."""
 
     def follow(self, brick: BrickId) -> bool:
-        """Give the new mirror every record from now on. Hardly blocks. False: it is given up."""
+        """Send all later records to the new mirror. Blocks only briefly. Return False if it was dropped."""
 
     def admit(self, brick: BrickId) -> None:
-        """Give it its snapshot, of what the state store has flushed; then it counts. Blocks."""
+        """Write a snapshot of the flushed state to the new mirror, which then becomes active. Blocks."""
 
     def renew(self, brick: BrickId, position: int) -> None:
-        """Take a new snapshot; then the mirror's log may forget what lies before this record. Blocks."""
+        """Take a new snapshot, so that the mirror's log can discard the records before `position`. Blocks."""
 
 
 class ReachKeeper(Protocol):
-    """The second place of how far a replica has gone, which damage of its log leaves alone (dwd.raft.recovering)."""
+    """A replica's high-water mark, stored separately so that it survives log damage (dwd.raft.recovering)."""
 
     def want(self, term: Term, *, sole: bool) -> None:
-        """What is written next is said in this term; or to nobody, by the only member. Never blocks."""
+        """Set the term of the next messages, or `sole` if the only member sends none. Never blocks."""
 
     def begin(self, end: WalEnd) -> None:
-        """Make durable what was wanted, and that the log is so long. Blocks. A failure ends the process."""
+        """Durably record the state set by want() and the log length. Blocks. A failure terminates the process."""
 
     def keep(self, end: WalEnd) -> None:
-        """The same; if it was longer, it stays so."""
+        """Like begin(), but never reduce the recorded log length."""
 
 
 class WallClock(Protocol):
-    """The time of day."""
+    """A wall clock."""
 
     def now_ns(self) -> int:
-        """Nanoseconds since 1970, UTC; it may jump, in either direction."""
+        """Return nanoseconds since the Unix epoch. The value can jump in either direction."""
 
 
 class SteadyClock(Protocol):
-    """A clock that never jumps and never stops, not even while the machine sleeps."""
+    """A monotonic clock that keeps running while the machine is suspended."""
 
     def now_ns(self) -> int:
-        """Nanoseconds since some moment before this process began."""
+        """Return nanoseconds since an arbitrary point before this process started."""
 
 
 class Outbox(Protocol):
-    """The way of consensus to other nodes."""
+    """The transport for outgoing Raft messages."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send each to its receiver, or lose it; what is lost for certain is reported. Never blocks."""
+        """Send each message on a best-effort basis, and report those known to be lost. Never blocks."""
 
 
 class ReplicaCalls(Protocol):
-    """What the replicas of a group ask each other beside the messages of consensus.
+    """RPCs between the replicas of a group, other than Raft messages.
 
-    All raise Unreachable, or the other's Refusal or Fault; each has its deadline.
+    Each call has a timeout, and raises Unreachable or the peer's Refusal or Fault.
     """
 
     async def snapshot_chunk(self, node: NodeId, snapshot: bytes, offset: int) -> bytes:
-        """The bytes of a snapshot's content from an offset on: some, or none at its end."""
+        """Fetch a chunk of a snapshot starting at `offset`; empty at the end."""
 
     async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:
-        """What a replica's window of the log that ends here came to; empty: it does not know; None: not yet."""
+        """Fetch a replica's hash of the log window ending at `end`: empty if unknown, None if not ready yet."""
 
     async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
-        """Tell a replica what that window came to on most of them, and who differs: those end themselves."""
+        """Send a replica the majority's hash for a window and the diverged nodes, which then shut down."""
 
 
 @attrs.frozen
@@ -316,96 +328,99 @@ class SnapshotDraft:
     """A copy of the state that has no manifest yet."""
 
     applied: LogIndex
-    id: bytes  # names its content: what a manifest carries
+    id: bytes  # content id, as recorded in the manifest
     path: str
 
 
 class SnapshotShelf(Protocol):
-    """The snapshots of a node: copies of its state to give away, and those that it was given. All block."""
+    """A node's Raft snapshots, both created locally and received. Methods block unless stated otherwise."""
 
     def draft(self) -> SnapshotDraft:
-        """Copy what the state store has flushed; it may take long. Raises StoreFailed, CorruptStore."""
+        """Copy the flushed state store, which can take a long time. Raises StoreFailed, CorruptStore."""
 
     def stop(self) -> None:
-        """No draft is wanted any more: one that is being made fails soon. Never blocks."""
+        """Stop creating drafts. A draft in progress fails promptly. Never blocks."""
 
     def keep(self, manifest: Manifest, draft: SnapshotDraft) -> None:
-        """Make a draft a durable snapshot; older ones than the two newest go. Raises StoreFailed."""
+        """Turn a draft into a durable snapshot and delete all but the two newest. Raises StoreFailed."""
 
     def discard(self, draft: SnapshotDraft) -> None:
         """Delete a draft."""
 
     def newest(self) -> Manifest | None:
-        """The newest whose every byte is as it was written; damaged ones are deleted. Reads all of it."""
+        """Return the newest intact snapshot, deleting corrupt ones. Reads the entire snapshot."""
 
     def find(self, snapshot: bytes) -> str | None:
-        """Where the content lies that has this id, or None."""
+        """Return the path of the snapshot with this id, or None."""
 
     def find_whole(self, snapshot: bytes) -> str | None:
-        """As find(), if its every byte is as it was written; a damaged one is deleted. Reads all of it."""
+        """Like find(), but read and verify the entire snapshot, and delete it if it is corrupt."""
 
     def has_sound_rows(self, content: str) -> bool:
-        """Whether no row of a content had rotted before it was copied. Reads all of it."""
+        """Return whether every row of a snapshot was intact when it was copied. Reads the entire snapshot."""
 
     def read(self, snapshot: bytes, offset: int) -> bytes:
-        """Some of its content from an offset on; none at the end. Raises NothingToDo: it is gone."""
+        """Read a chunk starting at `offset`; empty at the end. Raises NothingToDo if the snapshot is gone."""
 
     def received(self, snapshot: bytes) -> int:
-        """How many bytes of another's snapshot are here; what is here of others is deleted."""
+        """Return how many bytes of a snapshot have been received, and delete other partial transfers."""
 
     def receive(self, snapshot: bytes, offset: int, data: bytes) -> None:
-        """Add the bytes that follow. Raises StoreFailed."""
+        """Append the next received chunk. Raises StoreFailed."""
 
     def complete(self, manifest: Manifest) -> None:
-        """All was received: verify it, and make it a snapshot like our own.
+        """Verify a fully received snapshot and store it like a locally created one.
 
         Raises:
-            CorruptStore: it is not what its id says, or a row of it has rotted; what was received is deleted.
+            CorruptStore: the content does not match its id, or a row is corrupt. The received data is deleted.
             StoreFailed: the disk failed.
         """
 
 
 class CertificateIssuer(Protocol):
-    """The cluster's own authority, as far as this node holds its key."""
+    """The cluster's certificate authority (CA). It can issue certificates only if this node has its key."""
 
     @property
     def ca(self) -> bytes:
-        """Its certificate (PEM)."""
+        """The CA certificate (PEM)."""
 
     @property
     def ca_key(self) -> bytes:
-        """Its key (PEM): what a full member is given."""
+        """The CA key (PEM), which every full member receives."""
 
     @property
     def fingerprint(self) -> bytes:
-        """SHA-256 of its certificate: what a token pins."""
+        """The SHA-256 of the CA certificate, which join tokens pin."""
 
     def key_of(self, csr: bytes) -> bytes:
-        """BLAKE3 of the public key that a certificate is asked for. Raises BadRequest: it is no request."""
+        """Return the BLAKE3 hash of the public key in a CSR. Raises BadRequest if the CSR is invalid."""
 
     def issue(self, node: NodeId, csr: bytes) -> bytes:
-        """A certificate (PEM) for a node. Raises BadRequest: it is no request."""
+        """Issue a certificate (PEM) for a node. Raises BadRequest if the CSR is invalid."""
 
 
 class PeerCalls(Protocol):
-    """Calls to the daemons of other nodes."""
+    """RPCs to the daemons on other nodes."""
 
     def call(
         self, node: NodeId, request: PeerRequest, done: Callable[[PeerReply | DwError, bytes], None], timeout_s: float
     ) -> None:
-        """Ask without waiting. `done` gets the reply and its payload, or the peer's failure, or Unreachable; once."""
+        """Send a request without waiting.
+
+        `done` is called exactly once, with the reply and its payload, the peer's error, or Unreachable.
+        """
 
     async def ask(self, node: NodeId, request: PeerRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
-        """Ask and wait; the reply and its payload. Raises what call() hands out."""
+        """Send a request and return the reply and its payload. Raises the errors that call() passes to `done`."""
 
 
 class RegionCalls(Protocol):
-    """Calls to other regions."""
+    """RPCs to remote regions."""
 
     async def ask(self, region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
-        """Ask one of its nodes, and wait; the reply and its payload.
+        """Send a request to a node in the region, and return the reply and its payload.
 
         Raises:
-            Unreachable: there is no connection, or no answer in time.
-            Refusal, Fault: the other region's; NotTrusted: it does not know us, or we do not know who answers.
+            Unreachable: there is no connection, or the request timed out.
+            Refusal, Fault: raised by the remote region. NotTrusted means that one side does not trust the other.
         """

@@ -1,7 +1,7 @@
-"""How a command ends, `dwd` and `dwfs` alike: by then what it printed is written, or its exit code says that it is not.
+"""Exit handling for `dwd` and `dwfs`: output is flushed, or the exit code reports that it was not.
 
-Rules: a report that could not be written is no success, whatever was done for it. What cannot be said on stderr changes
-no exit code: nobody is left who could hear of it.
+A command whose report cannot be written has failed, even if its work succeeded. A failure to write to stderr does not
+change the exit code, since there is nowhere left to report it.
 """
 
 import os
@@ -21,35 +21,35 @@ from dwd.wire.remedies import REMEDIES
 
 FAULT: Final = 4
 BUG: Final = 70  # EX_SOFTWARE of sysexits.h
-INTERRUPTED: Final = 130  # as shells say SIGINT
-READER_GONE: Final = 141  # as shells say SIGPIPE
+INTERRUPTED: Final = 130  # shell convention for SIGINT
+READER_GONE: Final = 141  # shell convention for SIGPIPE
 
 
 class OutputFailed(Fault):
-    """What a command had to say could not be written."""
+    """A command's output could not be written."""
 
     code = "output-failed"
 
 
 def failure_json(failure: Failed) -> str:
-    """One object on one line, in the shape that all errors have."""
+    """Format a failure as one line of JSON in the standard error format."""
     return msgspec.json.encode({"error": msgspec.structs.asdict(failure)}).decode()
 
 
 @contextmanager
 def written() -> Iterator[None]:
-    """At its end, what was printed to stdout is written. Raises OutputFailed, and BrokenPipeError: nobody reads."""
+    """Flush stdout on exit. Raises OutputFailed, or BrokenPipeError if the reader has closed the pipe."""
     try:
         yield
         sys.stdout.flush()
     except BrokenPipeError:
         raise
     except OSError as error:
-        raise OutputFailed(f"the output could not be written: {error.strerror}") from error
+        raise OutputFailed(f"cannot write the output: {error.strerror}") from error
 
 
 def run_command(program: str, command: Callable[[], int], fail: Callable[[DwError], int]) -> int:
-    """Run a command, or say why it failed; its exit code."""
+    """Run a command, report any failure, and return the exit code."""
     _open_closed()
     try:
         return _run(command, fail)
@@ -69,21 +69,21 @@ def run_command(program: str, command: Callable[[], int], fail: Callable[[DwErro
 def _run(command: Callable[[], int], fail: Callable[[DwError], int]) -> int:
     try:
         return command()
-    except SystemExit:  # of --help, whose text still waits to be written
+    except SystemExit:  # from --help, whose text still has to be flushed
         with written():
             pass
         raise
-    except OutputFailed:  # with --json, errors go where nothing can be written
+    except OutputFailed:  # with --json, `fail` would write to the same broken stream
         raise
     except DwError as error:
         return fail(error)
 
 
 def end_with_bug(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-    """Show the trace and end now, as sys.excepthook.
+    """Print the traceback and exit immediately. Used as sys.excepthook.
 
-    Python's own exit code would be 1, which says findings; and it would wait for threads, one of which may wait for the
-    kernel and so keep a mount process alive.
+    Python would otherwise exit with 1, which means that a check found problems. It would also wait for threads, and a
+    thread blocked in the kernel could keep a mount process alive.
     """
     with suppress(OSError):
         traceback.print_exception(kind, error, trace)
@@ -97,17 +97,18 @@ def end_with_bug(kind: type[BaseException], error: BaseException, trace: Traceba
 
 
 def _open_closed() -> None:
-    """Python has no stream where a descriptor was closed before it began, and the next file would get its number."""
+    """Open /dev/null for a stdout or stderr that was closed at startup.
+
+    Python has no stream for such a descriptor, and the next file opened would take its number.
+    """
     if sys.stdout is None:
-        sys.stdout = os.fdopen(
-            os.open(os.devnull, os.O_RDONLY), "w"
-        )  # what is written fails, and so is not lost unseen
+        sys.stdout = os.fdopen(os.open(os.devnull, os.O_RDONLY), "w")  # read-only, so writes fail visibly
     if sys.stderr is None:
         sys.stderr = os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
 
 
 def _let_go_of_broken() -> None:
-    """Else Python tries once more to write what is left, fails, and makes the exit code 120."""
+    """Redirect broken streams to /dev/null, or Python's final flush would fail and exit with 120."""
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()

@@ -1,4 +1,4 @@
-"""Which handler answers which verb. A handler unpacks a request, asks a service, and waits if it was asked to."""
+"""Admin command handlers. Each unpacks a request, calls a service, and waits for completion if asked to."""
 
 import os
 from collections.abc import Awaitable, Callable, Iterator
@@ -44,7 +44,7 @@ from dwd.wire.reports_protection import DrainRow, HealReport, ProtectReport, Scr
 
 @attrs.frozen
 class Answering:
-    """The services that answer."""
+    """The services used by the admin command handlers."""
 
     administration: Administration
     fsck: Fsck
@@ -64,7 +64,7 @@ class Answering:
 
 
 def served(services: Answering, stop: Callable[[], None]) -> list[Served]:
-    """Every verb that a daemon answers; `stop` has it end."""
+    """Return the handlers for all admin commands. `stop` shuts the daemon down."""
     return [
         *_served_node(services, stop),
         *with_the_leader(services.cluster, _served_upkeep(services)),
@@ -76,7 +76,7 @@ def served(services: Answering, stop: Callable[[], None]) -> list[Served]:
 
 
 def served_to_nodes(services: Answering) -> Callable[[str, bytes], Awaitable[bytes]]:
-    """What this node answers to the others while it leads."""
+    """Return the handler for admin commands that peers forward to this node while it is the leader."""
     return served_for_peers(services.cluster, led_upkeep(_served_upkeep(services)))
 
 
@@ -150,7 +150,8 @@ def _served_overview(services: Answering) -> list[Served]:
         where = services.administration.ui_at
         if not where:
             raise NotServed(
-                "this node serves no page: it is served on the loopback only, and metrics_listen says otherwise"
+                "the web dashboard is disabled on this node: it requires metrics_listen to be a loopback "
+                "address, without metrics_tls"
             )
         expires = services.overview.clock.now_ns() // NS_PER_S + round(WORD_S)
         return UiReport(address=f"{where}#{services.logins.offer()}", expires=expires)
@@ -195,7 +196,7 @@ def _served_bricks(bricks: BrickOperations) -> list[Served]:
         if request.cancel:
             return await bricks.take_back(number, dry_run=request.dry_run)
         report = await bricks.drain(number, force=request.force, dry_run=request.dry_run)
-        if request.wait and not request.dry_run and not report.warning:  # else it would never be empty
+        if request.wait and not request.dry_run and not report.warning:  # with a warning, it would never become empty
             await bricks.wait_empty(number, show)
         return report
 
@@ -278,12 +279,14 @@ def _served_protection(services: Answering) -> list[Served]:
 async def _protect(
     protecting: Protecting, request: verbs_protection.ProtectRequest, show: ShowProgress
 ) -> ProtectReport:
-    """Do the one thing that is asked."""
+    """Perform the single action that the request selects."""
     asked = [name for name in ("status", "pause", "resume", "revert") if getattr(request, name)]
     if request.mode:
         asked.append("mode")
     if len(asked) > 1 or (request.dry_run and asked != ["mode"]):
-        raise Refusal("give a MODE (with --dry-run or not), or one of --status, --pause, --resume, --revert")
+        raise Refusal(
+            "specify either a MODE (optionally with --dry-run) or one of --status, --pause, --resume, --revert"
+        )
     if request.dry_run:
         return await protecting.estimate(request.path, request.mode, show)
     if request.mode:
@@ -293,7 +296,7 @@ async def _protect(
 
 
 def _budget(now: Budget, request: verbs_protection.HealSetRequest) -> Budget:
-    """What is not given stays as it is; 0 takes a bound away."""
+    """Return the updated budget. An omitted value is unchanged, and 0 removes a limit."""
     return Budget(
         bytes_per_s=now.bytes_per_s if request.rate is None else request.rate or None,
         operations_per_s=now.operations_per_s if request.operations is None else request.operations or None,

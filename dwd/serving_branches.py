@@ -1,7 +1,8 @@
-"""The verbs about conflicts, with the branches that lie on any node of this region: they stay where they were made.
+"""Conflict admin commands, extended to the conflict branches on every node of this region.
 
-Rules: the node that was called puts the answer together, so no older node is ever told of a branch. What a caller may
-do was decided there. A node that does not say which it has is named.
+A branch stays on the node that created it. The node that receives the command authorizes the caller and assembles the
+report, so a node running an older version is never sent a branch. Nodes that do not report their branches are named in
+a warning.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -34,8 +35,8 @@ from dwd.wire.verbs_conflicts import (
     ConflictShowRequest,
 )
 
-_OWN: Final = "own "  # before a verb: any node answers it, of its own branches
-_LISTED_S_MAX: Final = 3.0  # then a node is named as one that has not answered
+_OWN: Final = "own "  # command prefix: any node handles it, for its local branches
+_LISTED_S_MAX: Final = 3.0  # after this, a node is reported as not responding
 _VERBS: Final = frozenset(one.name for one in (CONFLICT_LS, CONFLICT_SHOW, CONFLICT_DIFF, CONFLICT_RESOLVE))
 _encoder: Final = msgspec.msgpack.Encoder()
 
@@ -45,13 +46,13 @@ Answer: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
 
 @attrs.frozen
 class BranchVerbs:
-    """On every node. `answer_of`: the report of a verb that another node answers."""
+    """Conflict branch commands, available on every node. `answer_of` runs a command on another node."""
 
     own: Branches
     answer_of: Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
     def of_own(self) -> Mapping[str, Led]:
-        """The verbs, as far as they are about the branches of this node."""
+        """Return the handlers for this node's local branches, keyed by command name."""
 
         async def show_all(_: ConflictListRequest) -> ConflictListReport:
             return await self.own.list()
@@ -69,18 +70,18 @@ class BranchVerbs:
         return {one.verb.name: one for one in (*every, led(CONFLICT_RESOLVE, resolve))}
 
     async def perform(self, served: Served, arguments: msgspec.Raw, show: ShowProgress) -> Report:
-        """A verb about conflicts; `served` answers of those that are no branches."""
+        """Run a conflict command. `served` handles conflicts that are not branches."""
         if served.verb is CONFLICT_LS:
             return await self._list(served, arguments, show)
         node = node_of(cast("_OfOne", decode_arguments(served.verb, arguments)).conflict)
         if node is None:
             return await served.perform(arguments, show)
         if node != self.own.node and node not in self._others():
-            raise UnknownConflict(f"there is no such conflict: this region has no node {node}")
+            raise UnknownConflict(f"no such conflict: this region has no node {node}")
         return await self._of(node, served.verb, arguments)
 
     def _others(self) -> list[NodeId]:
-        """That may have led once, and so have branches."""
+        """Return the other nodes that may have been leader and so may have branches."""
         state = self.own.metadata.state
         nodes = state.nodes() if state.volume.region else ()
         return [one.id for one in nodes if one.is_present and not one.witness and one.id != self.own.node]
@@ -91,7 +92,7 @@ class BranchVerbs:
         return decode_report(verb, msgspec.Raw(await self.answer_of(node, _OWN + verb.name, bytes(arguments))))
 
     async def _list(self, served: Served, arguments: msgspec.Raw, show: ShowProgress) -> Report:
-        """Branches come before all else, and with the first page."""
+        """List conflicts. Branches come first, and only on the first page."""
         after = decode_arguments(CONFLICT_LS, arguments).after
         if node_of(after) is not None:
             return await served.perform(msgspec.Raw(_encoder.encode(ConflictListRequest())), show)
@@ -110,7 +111,7 @@ class BranchVerbs:
                 for node in others:
                     nursery.start_soon(ask, node)
         lists = [found[node] for node in sorted(found)]
-        silent = (f"node {node} has not said whether it has branches" for node in others if node not in found)
+        silent = (f"node {node} did not report its conflict branches" for node in others if node not in found)
         return replace(
             report,
             conflicts=(*(row for one in lists for row in one.conflicts), *report.conflicts),
@@ -120,12 +121,12 @@ class BranchVerbs:
 
 
 def with_branches(branches: BranchVerbs, served: Iterable[Served]) -> list[Served]:
-    """The same verbs; those about conflicts know of branches."""
+    """Return the handlers with the conflict commands extended to cover branches."""
     return [Served(one.verb, partial(branches.perform, one)) if one.verb.name in _VERBS else one for one in served]
 
 
 def with_own_branches(branches: BranchVerbs, others: Answer) -> Answer:
-    """What this node answers to the others; `others`: all that is not about its branches."""
+    """Extend the peer command handler `others` with the commands for this node's local branches."""
 
     async def answer(verb: str, arguments: bytes) -> bytes:
         name = verb.removeprefix(_OWN)

@@ -1,7 +1,7 @@
-"""The verbs about nodes: those that only the node that leads can answer are passed on to it.
+"""Cluster admin commands. Those that only the leader can handle are forwarded to it.
 
-Rules: what a caller may do was decided where it called; the leader answers a node of its cluster. One that leads no
-more says so, and passes nothing on.
+The node that receives a command authorizes the caller, and the leader trusts the nodes of its cluster. A node that is
+no longer the leader raises NotLeader and does not forward the command again.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -37,23 +37,23 @@ from dwd.wire.reports_cluster import (
 )
 from dwd.wire.verbs_authority import CA_ROTATE, CA_STATUS, AuthorityRotateRequest, AuthorityStatusRequest
 
-_LEAD_S_MAX: Final = 10.0  # to wait for a new leader: 2 s, and several times that where the machine is overloaded
-_REDIALLED_S: Final = 0.3  # a link to a leader that lives comes back, and nothing tells of that
-_SETTLED_S_MAX: Final = 60.0  # of a rotation of the authority: then the answer says that it goes on
+_LEAD_S_MAX: Final = 10.0  # wait for a new leader: normally 2 s, several times that on an overloaded machine
+_REDIALLED_S: Final = 0.3  # retry interval, since reconnecting to a live leader triggers no event
+_SETTLED_S_MAX: Final = 60.0  # wait for a CA rotation; after this it is reported as still in progress
 _SETTLED_LOOK_S: Final = 0.3
 _encoder: Final = msgspec.msgpack.Encoder()
 
 
 class ToLeader(Protocol):
-    """The way to the node that leads."""
+    """The interface for forwarding admin commands to the leader."""
 
     async def ask(self, verb: str, arguments: bytes) -> bytes:
-        """Have it answer a verb. Raises NotLeader (nobody leads that is known), Unreachable, or what it raised."""
+        """Run a command on the leader. Raises NotLeader if none is known, Unreachable, or the leader's error."""
 
 
 @attrs.frozen
 class ClusterServices:
-    """What answers."""
+    """The services used by the cluster admin commands."""
 
     group: RaftGroup
     cluster: Cluster
@@ -66,7 +66,7 @@ class ClusterServices:
 
 
 def served_cluster(services: ClusterServices) -> list[Served]:
-    """Every verb about nodes that a daemon answers."""
+    """Return the handlers for all cluster admin commands."""
     cluster, read_levels = services.cluster, services.read_levels
 
     async def token_create(request: verbs_cluster.TokenCreateRequest, _: ShowProgress) -> TokenReport:
@@ -89,12 +89,17 @@ def served_cluster(services: ClusterServices) -> list[Served]:
 
 
 def served_for_peers(services: ClusterServices, more: Iterable[Led] = ()) -> Callable[[str, bytes], Awaitable[bytes]]:
-    """What another node may have this one answer, as the leader or of its branches: the report. Raises NotLeader."""
+    """Return the handler for commands forwarded by peers: leader commands and local branch commands.
+
+    The handler returns the encoded report, or raises NotLeader.
+    """
     led = {**_leaders(services), **{one.verb.name: one for one in more}}
 
     async def answer(verb: str, arguments: bytes) -> bytes:
         if verb not in led or not services.group.leads:
-            raise NotLeader(f"node {services.group.node_id} does not lead, or does not answer {verb!r} to other nodes")
+            raise NotLeader(
+                f"node {services.group.node_id} is not the leader, or does not accept {verb!r} from other nodes"
+            )
         return _encoder.encode(await led[verb].perform(msgspec.Raw(arguments)))
 
     return with_own_branches(services.branches, answer)
@@ -142,9 +147,10 @@ def _leaders(services: ClusterServices) -> Mapping[str, Led]:
 
 
 def _until_settled(rotate: Served, status: Served) -> Served:
-    """The call to the leader is over when the rotation has begun, for it renews links; the end is awaited here.
+    """Wrap the CA rotation command so that this node polls for its completion.
 
-    A leader that dies meanwhile takes nothing with it: whoever leads then goes on.
+    The call to the leader returns as soon as the rotation starts, because rotation replaces the peer connections. If
+    the leader fails, the next leader continues the rotation.
     """
 
     async def perform(arguments: msgspec.Raw, show: Callable[[Progress], None]) -> Report:
@@ -160,7 +166,7 @@ def _until_settled(rotate: Served, status: Served) -> Served:
 
 
 def _is_settled(report: Report, show: Callable[[Progress], None]) -> bool:
-    """Whether every node has done everything, or nothing was to be done; says how far that is."""
+    """Report progress, and return whether every node has finished or there was nothing to do."""
     if not isinstance(report, AuthorityReport) or report.dry_run:
         return True
     waits = "; ".join(f"{node.name} {node.waits}" for node in report.nodes if not node.done)
@@ -170,7 +176,10 @@ def _is_settled(report: Report, show: Callable[[Progress], None]) -> bool:
 
 
 def _passed_on_by_kind(services: ClusterServices, led: Led) -> Served:
-    """Verbs about nodes are given when nodes fail: they outlast the leader, for each may be asked again."""
+    """Forward a command to the leader, retrying node commands if the leader is unreachable.
+
+    Node commands are typically issued while nodes are failing, and each is safe to repeat.
+    """
     if not led.verb.name.startswith("node "):
         return passed_on(services, led)
 
@@ -182,7 +191,7 @@ def _passed_on_by_kind(services: ClusterServices, led: Led) -> Served:
 
 
 def _came_about(nodes: NodeOperations, led: Led, arguments: msgspec.Raw, leader: NodeId) -> Report | None:
-    """The report of a verb that is done, and has cut off its own answer by that."""
+    """Return the report of a command that succeeded but, by doing so, prevented its own reply."""
     if led.verb is verbs_cluster.NODE_TRANSFER:
         return nodes.transferred(decode_arguments(verbs_cluster.NODE_TRANSFER, arguments).node, leader)
     if led.verb is verbs_cluster.NODE_REMOVE:
@@ -191,7 +200,7 @@ def _came_about(nodes: NodeOperations, led: Led, arguments: msgspec.Raw, leader:
 
 
 def passed_on(services: ClusterServices, led: Led) -> Served:
-    """Nobody leads while the lead is on its way to another node: it is waited for."""
+    """Forward a command to the leader, waiting if an election or leadership transfer is in progress."""
 
     async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
         return await _through_elections(services, led, arguments, None)
@@ -202,7 +211,10 @@ def passed_on(services: ClusterServices, led: Led) -> Served:
 async def _through_elections(
     services: ClusterServices, led: Led, arguments: msgspec.Raw, came_about: Callable[[], Report | None] | None
 ) -> Report:
-    """Without `came_about` a leader that cannot be reached is the end: it may have done what it was asked."""
+    """Run a command on the leader, retrying across elections.
+
+    Without `came_about`, an unreachable leader is a final error, because it may already have executed the command.
+    """
     deadline = trio.current_time() + _LEAD_S_MAX
     while True:
         changed = services.group.changed
@@ -213,7 +225,7 @@ async def _through_elections(
                 raise
             last: DwError = failure
         except NotLeader as refusal:
-            last = refusal  # it may be that of a leader of an older program, which does not know the verb
+            last = refusal  # may come from a leader whose older version lacks this command
         is_over = trio.current_time() >= deadline
         redialled = trio.current_time() + _REDIALLED_S if isinstance(last, Unreachable) else deadline
         with trio.move_on_at(min(deadline, redialled)):
@@ -223,17 +235,20 @@ async def _through_elections(
         if is_over:
             break
     if led.verb.name == verbs_cluster.NODE_LS.name:
-        return await led.perform(arguments)  # what this node knows is all that is known
+        return await led.perform(arguments)  # fall back to this node's local view
     if isinstance(last, Unreachable):
         raise last
     raise NotLeader(
-        f"no node of the cluster has led for {_LEAD_S_MAX:.0f} s, as far as node {services.group.node_id} knows: "
-        f"see `dwd node ls` which nodes are away (the last answer was: {last})"
+        f"node {services.group.node_id} has seen no cluster leader for {_LEAD_S_MAX:.0f} s; run `dwd node ls` to "
+        f"see which nodes are offline (last error: {last})"
     )
 
 
 async def answered_by_leader(services: ClusterServices, led: Led, arguments: msgspec.Raw) -> Report:
-    """Here, or by who leads. Raises NotLeader: nobody does, or it changed meanwhile."""
+    """Run a command locally if this node is the leader, otherwise forward it.
+
+    Raises NotLeader if there is no leader or the leader changes.
+    """
     if services.group.leads:
         return await led.perform(arguments)
     raw = await services.to_leader.ask(led.verb.name, bytes(arguments))

@@ -1,4 +1,4 @@
-"""The verbs about regions and realms, which the node that leads answers; and what such a verb is."""
+"""Region and realm admin commands, and the `Led` type for commands that run on the leader."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
@@ -38,14 +38,14 @@ ReportT = TypeVar("ReportT", bound=Report)
 
 @attrs.frozen
 class Led:
-    """A verb of the leader, and what does it there."""
+    """An admin command that runs on the leader, with its handler."""
 
     verb: AnyVerb
     perform: Callable[[msgspec.Raw], Awaitable[Report]]
 
 
 def led(verb: Verb[RequestT, ReportT], handler: Callable[[RequestT], Awaitable[ReportT]]) -> Led:
-    """With its arguments decoded."""
+    """Wrap a handler as a leader command that decodes its arguments."""
 
     async def perform(arguments: msgspec.Raw) -> Report:
         return await handler(decode_arguments(verb, arguments))
@@ -55,7 +55,7 @@ def led(verb: Verb[RequestT, ReportT], handler: Callable[[RequestT], Awaitable[R
 
 @attrs.frozen
 class RegionVerbs:
-    """What answers; it is the GeoReplication of this node."""
+    """The services behind the region commands, and this node's implementation of `GeoReplication`."""
 
     regions: Regions
     lag: RegionLag
@@ -65,42 +65,42 @@ class RegionVerbs:
     conflicts: ConflictOperations
 
     async def add_region(self, token: str, listen: str = "", *, witness: bool = False) -> RegionReport:
-        """Join the group of a token."""
+        """Join the region group that issued the token."""
         return await self.regions.enter(token, listen, witness=witness)
 
     async def remove_region(self, region: str, *, force: bool = False, dry_run: bool = False) -> RegionReport:
-        """Take a region out of the group."""
+        """Remove a region from the group."""
         if not force:
             self.lag.check_removable(region)
         return await self.regions.stand(region, RegionStanding.REMOVED, dry_run=dry_run)
 
     def replication_status(self, region: str = "") -> RegionListReport:
-        """How far one is, or each."""
+        """Return the replication status of one region, or of all regions."""
         return self.lag.report(region)
 
     async def force_sync(self, region: str) -> RegionReport:
-        """Begin a whole sync."""
+        """Start a full resync from a region."""
         found = self.regions.other(region)
         for one in (found.id, self.regions.me):
             self.regions.check_has_data(one)
         copying = await self.comparing.copy_anew(found.id)
         self.replicating.sync(found.id)
         problem = self.replicating.progress[found.id].problem
-        waiting = problem and f"it does not begin before this is over: {problem}"
+        waiting = problem and f"the resync will not start until this is resolved: {problem}"
         warning = "; ".join(filter(None, (copying, waiting)))
         return msgspec.structs.replace(self.regions.report(found.id), warning=warning)
 
     async def resolve_conflict(self, conflict: str, keep: Keep | None, take: str = "") -> ConflictResolveReport:
-        """Keep the winner, the loser or both; or give the path of a file that takes the place of both."""
+        """Resolve a conflict by keeping the winner, the loser or both, or by replacing both with the file `take`."""
         return await self.conflicts.resolve(conflict, keep, take)
 
     async def set_consistency_level(self, path: str, level: GeoLevelName) -> RealmReport:
-        """For a directory and all below it."""
+        """Set the consistency level of a directory and everything below it."""
         return await self.realms.set(path, None, level)
 
 
 def led_regions(services: RegionVerbs) -> Iterator[Led]:
-    """All of them but the making of tokens, which any node does."""
+    """Yield the region commands that run on the leader: all but token creation, which any node handles."""
     regions = services.regions
 
     async def add(request: verbs_regions.RegionAddRequest) -> RegionReport:

@@ -1,7 +1,7 @@
-"""Verbs about work in the background, at a node that does not lead: the leader does that work, and is asked.
+"""Forwarding of maintenance admin commands to the leader, which runs the background work.
 
-Rules: what only shows something is answered here when the leader cannot be asked. Whoever waits for an end asks
-again and again, so that no call to the leader is long.
+Read-only commands are answered locally if the leader is unavailable. A command that waits for completion polls the
+leader, so that no single call is long.
 """
 
 from collections.abc import Iterable, Mapping
@@ -34,12 +34,12 @@ _VERBS: Final = frozenset(verb.name for verb in (BRICK_BALANCE, HEAL_STATUS, PRO
 
 
 def led_upkeep(served: Iterable[Served]) -> list[Led]:
-    """Those of a node's own handlers that it lends to others while it leads."""
+    """Return the maintenance handlers that this node offers to peers while it is the leader."""
     return [_led(one) for one in served if one.verb.name in _VERBS]
 
 
 def with_the_leader(services: ClusterServices, served: list[Served]) -> list[Served]:
-    """The same verbs; those that are the leader's are passed on to it."""
+    """Return the handlers with the leader's maintenance commands wrapped to forward to it."""
     led = {one.verb.name: one for one in led_upkeep(served)}
 
     def routed(own: Served) -> Served:
@@ -65,7 +65,10 @@ def _led(served: Served) -> Led:
 
 
 def _only_shows(arguments: msgspec.Raw) -> bool:
-    """What changes a policy goes through the log from any node; how far its conversion is, only the leader knows."""
+    """Return whether a protect request is read-only.
+
+    Any node can submit a policy change through the log, but only the leader knows the conversion progress.
+    """
     request = decode_arguments(PROTECT, arguments)
     return not (request.mode or request.pause or request.resume or request.revert)
 
@@ -73,7 +76,7 @@ def _only_shows(arguments: msgspec.Raw) -> bool:
 async def _scrub(
     services: ClusterServices, led: Mapping[str, Led], arguments: msgspec.Raw, show: ShowProgress
 ) -> Report:
-    """Have the leader begin one. Raises Stalled: it is waited for, and another node leads before its end."""
+    """Start a scrub on the leader. Raises Stalled if the leader changes while the caller is waiting."""
 
     async def ask(verb: str, request: Request) -> ScrubReport:
         report = await passed_on(services, led[verb]).perform(msgspec.Raw(msgspec.msgpack.encode(request)), show)
@@ -87,5 +90,7 @@ async def _scrub(
         await trio.sleep(_LOOK_S)
         begun, report = report.started, await ask(SCRUB_STATUS.name, ScrubStatusRequest())
         if not report.hurried and (report.running or report.started != begun):
-            raise Stalled("another node leads now, and scrubs at the usual pace: give `dwd scrub start` again")
+            raise Stalled(
+                "the leader changed and the scrub is continuing at its normal rate; run `dwd scrub start` again"
+            )
     return report

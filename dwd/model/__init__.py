@@ -1,4 +1,4 @@
-"""The nouns: ids, units, limits, failures, and the values that every layer speaks of.
+"""Identifiers, units, limits, errors and the value types shared by all layers.
 
-Frozen values with arithmetic on themselves only: no I/O, no clock, no randomness.
+Values are immutable and pure: no I/O, clock or randomness.
 """

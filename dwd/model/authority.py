@@ -1,19 +1,20 @@
-"""How far the change of a cluster's authority has come: each stage begins when every node has done what is in the last.
+"""The stages of a certificate authority (CA) rotation.
 
-Rules: the numbers are a format (the log, the state store).
+Each stage begins once every node has completed the previous one. The numeric values are part of the stored format (log
+and state store).
 """
 
 from enum import IntEnum
 
 
 class RotationStage(IntEnum):
-    """What every node is to do."""
+    """The CA rotation stage that every node must reach."""
 
-    TRUST = 1  # take the certificates of both authorities; show the old one's
-    ISSUE = 2  # show a certificate of the new authority; take both still
-    SETTLED = 3  # take the new authority's only
+    TRUST = 1  # trust both CAs; present a certificate from the old one
+    ISSUE = 2  # present a certificate from the new CA; still trust both
+    SETTLED = 3  # trust only the new CA
 
     @property
     def is_under_way(self) -> bool:
-        """Whether two authorities count."""
+        """Whether a rotation is in progress, so that both CAs are trusted."""
         return self is not RotationStage.SETTLED

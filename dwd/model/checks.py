@@ -2,11 +2,11 @@
 
 
 class InvariantViolated(AssertionError):
-    """A bug of ours. Nobody catches this: the process ends and its durable state is the truth."""
+    """An internal error. It is never caught: the process exits and recovers from its durable state."""
 
 
 def invariant(condition: bool, name: str, detail: object = "") -> None:
-    """Stop the process where going on would spread damage.
+    """Check an invariant, stopping the process where continuing could spread corruption.
 
     Raises:
         InvariantViolated: the condition is false.

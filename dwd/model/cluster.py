@@ -1,6 +1,6 @@
-"""What a node of a cluster is called, where it stands, and how fresh a read must be.
+"""Node names, addresses, locations and read consistency levels.
 
-Rules: every value is valid once it is here; a name is one that a failure domain can have (dwd.model.topology).
+Values are validated when parsed. Node names follow the same rules as failure domain names (dwd.model.topology).
 """
 
 import re
@@ -13,7 +13,7 @@ from dwd.model.errors import BadConfig
 from dwd.model.ids import NodeId
 from dwd.model.topology import HERE, Domain
 
-FIRST_NODE: Final = NodeId(1)  # the one that a volume is made on
+FIRST_NODE: Final = NodeId(1)  # the node on which a volume is created
 _LABEL_MAX: Final = 63
 _ADDRESS: Final = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]{1,253})):([0-9]{1,5})", re.ASCII)
 _LOOPBACK: Final = re.compile(r"127(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}")
@@ -22,63 +22,63 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", re.ASCII)
 
 
 class NodeStanding(IntEnum):
-    """What the operator made of a node."""
+    """The administrative state of a node."""
 
     ACTIVE = 1
-    DRAINING = 2  # its bricks are emptied, and it does not lead; it votes
-    LEAVING = 3  # it is taken out of the group; then it is removed
-    REMOVED = 4  # a tombstone: its id is never given again, its certificate is refused
+    DRAINING = 2  # its bricks are being emptied; it votes but does not become leader
+    LEAVING = 3  # being taken out of the Raft group, before removal
+    REMOVED = 4  # tombstone: its id is never reused and its certificate is rejected
 
 
 class ReadLevel(IntEnum):
-    """How fresh what is read must be, the freshest first."""
+    """The read consistency level, strongest first."""
 
-    STRONG = 1  # everything that was acknowledged to anybody, by the leader's word
-    QUORUM = 2  # the same, without trust in any clock
-    LOCAL = 3  # this node's state, no older than what this mount has seen, and bounded in age
-    EVENTUAL = 4  # this node's state
+    STRONG = 1  # sees every acknowledged change, as confirmed by the leader
+    QUORUM = 2  # the same, without relying on any clock
+    LOCAL = 3  # this node's state, with bounded staleness and no older than what this mount has seen
+    EVENTUAL = 4  # this node's state, however stale
 
     @property
     def word(self) -> str:
-        """How it is written."""
+        """The lower-case name used in commands and output."""
         return self.name.lower()
 
 
 def parse_read_level(text: str) -> ReadLevel:
-    """Read a level's word. Raises BadConfig."""
+    """Parse a read level name. Raises BadConfig."""
     for level in ReadLevel:
         if text.lower() == level.word:
             return level
-    raise BadConfig(f"read level {text!r} is none of {', '.join(level.word for level in ReadLevel)}")
+    raise BadConfig(f"read level {text!r} must be one of {', '.join(level.word for level in ReadLevel)}")
 
 
 def check_node_name(name: str) -> None:
-    """Raises BadConfig: it is no name of a node."""
+    """Validate a node name. Raises BadConfig."""
     if not _NAME.fullmatch(name):
-        raise BadConfig(f"node name {name!r}: give 1 to 64 letters, digits, '.', '_' or '-'")
+        raise BadConfig(f"node name {name!r} must be 1 to 64 letters, digits, '.', '_' or '-'")
 
 
 @attrs.frozen
 class Labels:
-    """Where a node stands, from wide to narrow."""
+    """The location of a node, from widest to narrowest."""
 
     region: str = HERE
     zone: str = HERE
     rack: str = HERE
 
     def domain(self, name: str) -> Domain:
-        """The failure domain of a node of this name here. Raises BadConfig."""
+        """Return the failure domain of the named node at this location. Raises BadConfig."""
         return Domain(self.region, self.rack, name, self.zone)
 
 
 @attrs.frozen
 class Area:
-    """A region, a zone of one, or a rack of that; without any label, everywhere."""
+    """A region, a zone within a region, or a rack within a zone. With no labels it matches everywhere."""
 
     labels: tuple[str, ...] = ()
 
     def holds(self, region: str, zone: str, rack: str) -> bool:
-        """Whether a node that stands there is in it."""
+        """Return whether the given location is inside this area."""
         return (region, zone, rack)[: len(self.labels)] == self.labels
 
 
@@ -86,10 +86,10 @@ EVERYWHERE: Final = Area()
 
 
 def parse_area(text: str) -> Area:
-    """Read REGION, REGION/ZONE or REGION/ZONE/RACK. Raises BadConfig."""
+    """Parse REGION, REGION/ZONE or REGION/ZONE/RACK. Raises BadConfig."""
     labels = tuple(text.split("/"))
     if len(labels) > len(attrs.fields(Labels)) or not all(map(_NAME.fullmatch, labels)):
-        raise BadConfig(f"place {text!r} is not REGION, REGION/ZONE or REGION/ZONE/RACK, as `dwd node ls` has them")
+        raise BadConfig(f"location {text!r} is not REGION, REGION/ZONE or REGION/ZONE/RACK, as shown by `dwd node ls`")
     return Area(labels)
 
 
@@ -102,27 +102,30 @@ class Address:
 
     @property
     def text(self) -> str:
-        """The spelling that parse_address() reads back."""
+        """The text form, as accepted by parse_address()."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def is_anywhere(self) -> bool:
-        """Whether it stands for every address of the machine: it can be listened at, and not dialled."""
+        """Whether this is a wildcard address, which can be listened on but not connected to."""
         return self.host.strip("0:.") == ""
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine reaches it."""
+        """Whether the address is reachable only from this machine."""
         return self.host in {"localhost", "::1"} or _LOOPBACK.fullmatch(self.host) is not None
 
 
 def is_host(name: str) -> bool:
-    """Whether its labels are as long as RFC 1035 allows: for others the resolver raises what is no OSError."""
+    """Return whether the label lengths satisfy RFC 1035.
+
+    For other names the resolver raises an exception that is not an OSError.
+    """
     return all(0 < len(label) <= _LABEL_MAX for label in name.removesuffix(".").split("."))
 
 
 def parse_address(text: str) -> Address:
-    """Read HOST:PORT, or [IPv6]:PORT. Raises BadConfig: it is none."""
+    """Parse HOST:PORT or [IPv6]:PORT. Raises BadConfig."""
     found = _ADDRESS.fullmatch(text)
     if found is None or not 1 <= int(found[3]) <= PORT_MAX or not is_host(found[1] or found[2]):
         raise BadConfig(f"address {text!r} is not HOST:PORT (such as 10.0.0.5:7420, or [fd00::5]:7420)")

@@ -1,4 +1,4 @@
-"""Lengths of time as people type them: 90s, 30m, 2h, 7d."""
+"""Parsing of durations such as 90s, 30m, 2h and 7d."""
 
 import re
 from typing import Final
@@ -11,9 +11,9 @@ DURATION_S_MAX: Final = 365 * 86_400
 
 
 def parse_duration(text: str) -> int:
-    """Seconds. Raises Refusal: it is none, or not between a second and a year."""
+    """Parse a duration into seconds. Raises Refusal if it is malformed or not between a second and a year."""
     found = _TYPED.fullmatch(text)
     seconds = int(found[1]) * _SECONDS[found[2]] if found else 0
     if not 0 < seconds <= DURATION_S_MAX:
-        raise Refusal(f"{text!r} is no time such as 90s, 30m, 2h or 7d, of a year at most")
+        raise Refusal(f"{text!r} is not a valid duration; use a value such as 90s, 30m, 2h or 7d, up to one year")
     return seconds

@@ -1,11 +1,11 @@
-"""The two kinds of failure that are not bugs.
+"""The two kinds of expected error.
 
-A Refusal is the caller's: the request cannot be granted, nothing changed, and asking again will give
-the same answer. A Fault is the world's: a disk, a peer or a file failed us, and the text says which
-and what to do. The third kind, a bug, is InvariantViolated (checks.py).
+A `Refusal` is caused by the request: it cannot be granted, nothing was changed, and repeating it gives the same result.
+A `Fault` is caused by the environment: a disk, peer or file failed, and the message says which one and what to do. Bugs
+raise `InvariantViolated` (dwd.model.checks) instead.
 
-Codes are public: scripts compare them, so they never change meaning. Only the edges (dwfs.errno_map,
-dwd.cli, dwd.gateways) turn them into an errno, an exit code or an HTTP status.
+Error codes are public. Scripts compare them, so their meanings never change. Only the outer layers (dwfs.errno_map,
+dwd.cli, dwd.gateways) translate them into an errno, an exit code or an HTTP status.
 """
 
 import errno
@@ -13,27 +13,27 @@ from typing import ClassVar
 
 
 class DwError(Exception):
-    """What both kinds share: a stable code, and a message that names cause and remedy."""
+    """The base class of expected errors: a stable code, and a message that gives the cause and remedy."""
 
     code: ClassVar[str] = "error"
     errno: ClassVar[int] = errno.EIO
 
 
 class Refusal(DwError):
-    """The caller's request is declined; nothing changed."""
+    """The request was rejected and nothing was changed."""
 
     code = "refused"
     errno = errno.EINVAL
 
 
 class Fault(DwError):
-    """The world failed; trying again may help."""
+    """A disk, peer or file failed. Retrying may help."""
 
     code = "fault"
 
 
 class NamespaceRefusal(Refusal):
-    """A file operation that POSIX declines. The instance carries the errno that POSIX names."""
+    """A file operation failed under POSIX rules. The instance carries the errno that POSIX specifies."""
 
     code = "namespace-refused"
 
@@ -43,200 +43,200 @@ class NamespaceRefusal(Refusal):
 
 
 class BadRequest(Refusal):
-    """A message that cannot be decoded, or that no program of ours would send. What a person typed is a Refusal."""
+    """A message is malformed or violates the protocol. Invalid user input raises a plain `Refusal` instead."""
 
     code = "bad-request"
 
 
 class BadConfig(Refusal):
-    """A setting or command-line value that cannot be used."""
+    """A setting or command-line value is invalid."""
 
     code = "bad-config"
 
 
 class NotPermitted(Refusal):
-    """The peer's user may not do this."""
+    """The calling user lacks permission for the operation."""
 
     code = "not-permitted"
     errno = errno.EPERM
 
 
 class VolumeMismatch(Refusal):
-    """A folder or brick belongs to another volume, node or place."""
+    """A directory or brick belongs to a different volume, node or location."""
 
     code = "volume-mismatch"
 
 
 class FormatTooNew(Refusal):
-    """Data written by a newer version, which this one must not touch."""
+    """The data was written by a newer version and must not be modified by this one."""
 
     code = "format-too-new"
 
 
 class DataBusy(Refusal):
-    """Another daemon owns this data folder."""
+    """Another daemon is using this data directory."""
 
     code = "data-busy"
     errno = errno.EBUSY
 
 
 class NoSpace(Refusal):
-    """The volume has no room left for this."""
+    """The volume does not have enough free space."""
 
     code = "no-space"
     errno = errno.ENOSPC
 
 
 class UnknownBrick(Refusal):
-    """There is no brick with this id, or not any more."""
+    """No brick has this id, or the brick was removed."""
 
     code = "unknown-brick"
 
 
 class BrickInUse(Refusal):
-    """A brick holds something or works, and so cannot be removed or replaced without force."""
+    """The brick still holds data or is still working, so removing or replacing it requires force."""
 
     code = "brick-in-use"
 
 
 class NotSafe(Refusal):
-    """It would leave bytes below their protection, or lose them; the text says how many. It can be forced."""
+    """The operation would lose data or reduce its protection. The message says how much. It can be forced."""
 
     code = "not-safe"
 
 
 class TooSmall(Refusal):
-    """A folder has less room than what it is to hold."""
+    """A directory has too little space for the data it must hold."""
 
     code = "too-small"
 
 
 class NothingToDo(Refusal):
-    """What was asked for concerns something that is not under way."""
+    """The request refers to an operation that is not in progress."""
 
     code = "nothing-to-do"
 
 
 class NotServed(Refusal):
-    """The node was told not to serve this, or not here."""
+    """The node is configured not to provide this service, or not at this address."""
 
     code = "not-served"
 
 
 class NotLeader(Refusal):
-    """This node does not lead its group: only a leader may propose."""
+    """This node is not the leader of its group. Only the leader may propose commands."""
 
     code = "not-leader"
     errno = errno.EAGAIN
 
 
 class Overloaded(Refusal):
-    """More is in progress than the bound allows; nothing changed, ask again later."""
+    """Too many operations are in progress. Nothing was changed; retry later."""
 
     code = "overloaded"
     errno = errno.EAGAIN
 
 
 class BadToken(Refusal):
-    """A join token is mistyped, unknown, expired or used."""
+    """A join token is malformed, unknown, expired or already used."""
 
     code = "bad-token"
     errno = errno.EPERM
 
 
 class NameTaken(Refusal):
-    """Another node of the cluster has this name."""
+    """Another node in the cluster already has this name."""
 
     code = "name-taken"
     errno = errno.EEXIST
 
 
 class UnknownNode(Refusal):
-    """There is no node with this name or id, or not any more."""
+    """No node has this name or id, or the node was removed."""
 
     code = "unknown-node"
     errno = errno.ENOENT
 
 
 class UnknownRegion(Refusal):
-    """There is no region with this name or id, or not any more."""
+    """No region has this name or id, or the region was removed."""
 
     code = "unknown-region"
     errno = errno.ENOENT
 
 
 class UnknownConflict(Refusal):
-    """There is no conflict with this id, or not any more: it was resolved, or one of its files removed."""
+    """No conflict has this id. It may have been resolved, or one of its files removed."""
 
     code = "unknown-conflict"
     errno = errno.ENOENT
 
 
 class QuorumAtRisk(Refusal):
-    """It would leave too few voters to decide anything; the text says which are away."""
+    """The operation would leave too few voters for a quorum. The message names the offline ones."""
 
     code = "quorum-at-risk"
 
 
 class NodesAway(Refusal):
-    """Every node must take part, and some cannot; the text names them."""
+    """The operation requires every node, and some are unavailable. The message names them."""
 
     code = "nodes-away"
 
 
 class RegionRefused(Refusal):
-    """It would mix what two regions have, or lose what only one has; the text says what is in the way."""
+    """The operation would mix two regions' data or lose data held by only one. The message gives the cause."""
 
     code = "region-refused"
 
 
 class NotTrusted(Refusal):
-    """A certificate is not of this cluster, not of the node that shows it, or not valid now."""
+    """A certificate is not from this cluster, does not match the node presenting it, or is not currently valid."""
 
     code = "not-trusted"
     errno = errno.EPERM
 
 
 class ShutOut(NotTrusted):
-    """Another region does not know this one's authority: this one was removed, or has only just joined."""
+    """A remote region does not recognize this region's CA: this region was removed or has only just joined."""
 
     code = "shut-out"
 
 
 class NotAMember(Refusal):
-    """A node was removed from the cluster, or belongs to another one."""
+    """The node was removed from the cluster or belongs to a different one."""
 
     code = "not-a-member"
     errno = errno.EPERM
 
 
 class ReplicaDiverged(Refusal):
-    """A node made something else of the log than most others did: its state must not be served."""
+    """A node's state has diverged from the majority of replicas and must not be served."""
 
     code = "replica-diverged"
 
 
 class ProtocolMismatch(Refusal):
-    """Two daemons have no version of the protocol in common."""
+    """Two daemons have no protocol version in common."""
 
     code = "protocol-mismatch"
     errno = errno.EPROTONOSUPPORT
 
 
 class BrickFault(Fault):
-    """A brick is missing, read-only or fails its I/O."""
+    """A brick is missing, read-only or returning I/O errors."""
 
     code = "brick-fault"
 
 
 class ShardMissing(BrickFault):
-    """A brick does not have a shard that it should have; the brick itself may be in order, or gone."""
+    """An expected shard is missing from a brick. The brick itself may be healthy or gone."""
 
     code = "shard-missing"
 
 
 class CorruptShard(Fault):
-    """A shard's bytes do not match its checksums, or it is not the shard it should be."""
+    """A shard does not match its checksums, or is not the expected shard."""
 
     code = "corrupt-shard"
 
@@ -248,49 +248,49 @@ class SegmentLost(Fault):
 
 
 class BytesMissing(Fault):
-    """A file has bytes that have not come to this region."""
+    """Some of a file's data has not been replicated to this region."""
 
     code = "bytes-missing"
 
 
 class Stalled(Fault):
-    """Work in the background that somebody waits for does not get on. It is not given up."""
+    """Background work that the caller is waiting for is making no progress. The work is not canceled."""
 
     code = "stalled"
 
 
 class CorruptWal(Fault):
-    """A record of the log that may have been acknowledged is damaged. Never skipped, never cut off."""
+    """A WAL record that may have been acknowledged is corrupt. It is never skipped or truncated."""
 
     code = "corrupt-wal"
 
 
 class WalFault(Fault):
-    """The disk failed a write or a sync of the log. What is in the file is no longer known: the process ends."""
+    """A WAL write or sync failed. The file's contents are now unknown, so the process exits."""
 
     code = "wal-fault"
 
 
 class CorruptStore(Fault):
-    """The state store, or a record in it, cannot be read back."""
+    """The state store, or a record in it, is corrupt."""
 
     code = "corrupt-store"
 
 
 class StoreFailed(Fault):
-    """The state store could not be read or written. Ends the process: what is on the disk is the truth."""
+    """The state store could not be read or written. The process exits and recovers from what is on disk."""
 
     code = "store-failed"
 
 
 class Unreachable(Fault):
-    """The daemon did not answer within the bound."""
+    """The daemon did not reply before the timeout."""
 
     code = "unreachable"
     errno = errno.EIO
 
 
 class CorruptIdentity(Fault):
-    """The file that says which volume a data folder holds cannot be read."""
+    """The identity file, which names the volume in a data directory, cannot be read."""
 
     code = "corrupt-identity"

@@ -1,4 +1,4 @@
-"""What a file is, apart from its bytes: the inode, as the store keeps it and as the mount shows it."""
+"""The inode: a file's attributes, as kept in the state store and presented by the mount."""
 
 import stat
 
@@ -14,45 +14,45 @@ _STAT_BLOCK_BYTES = 512
 
 
 class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One file, directory, link or special file.
+    """One file, directory, symbolic link or special file.
 
-    It is part of no cycle, and a mount keeps ten thousands of them: the collector need not visit them (gc=False).
-
-    Times are ns since 1970; `changed` is the log index of its last change.
+    Inodes are never part of a reference cycle and a mount caches tens of thousands of them, so they are hidden from the
+    garbage collector (gc=False). Times are nanoseconds since the Unix epoch. `changed` is the log index of the last
+    change.
     """
 
     changed: LogIndex
     number: InodeNumber
     mode: int  # type and permissions, as in stat
-    links: int  # of a directory: 2 and one for each directory in it
+    links: int  # for a directory: 2 plus the number of subdirectories
     uid: int
     gid: int
     atime: int
     mtime: int
     ctime: int
-    size: int = 0  # bytes; of a directory: its entries
-    allocated: int = 0  # bytes of its extents: a hole counts nothing
-    device: int = 0  # of a device node
-    parent: InodeNumber = InodeNumber(0)  # of a directory
-    target: bytes = b""  # of a symbolic link
-    xattr_bytes: int = 0  # names and values together
-    protection: Protection | None = None  # of its bytes, or of what is made in it; None: the volume's
-    read_level: ReadLevel | None = None  # of it, or of what is made in it; None: the volume's
-    realm: RealmId = ROOT_REALM  # whose home takes changes of it
+    size: int = 0  # bytes; for a directory, the number of entries
+    allocated: int = 0  # bytes in extents; holes are not counted
+    device: int = 0  # device nodes only
+    parent: InodeNumber = InodeNumber(0)  # directories only
+    target: bytes = b""  # symbolic links only
+    xattr_bytes: int = 0  # total size of names and values
+    protection: Protection | None = None  # of its data, or inherited by new children; None: volume default
+    read_level: ReadLevel | None = None  # its own, or inherited by new children; None: volume default
+    realm: RealmId = ROOT_REALM  # the realm whose primary region accepts changes to it
 
     @property
     def is_directory(self) -> bool:
-        """Whether it holds entries."""
+        """Whether this is a directory."""
         return stat.S_ISDIR(self.mode)
 
     @property
     def is_regular(self) -> bool:
-        """Whether it holds bytes."""
+        """Whether this is a regular file."""
         return stat.S_ISREG(self.mode)
 
     @property
     def is_symlink(self) -> bool:
-        """Whether it holds a target."""
+        """Whether this is a symbolic link."""
         return stat.S_ISLNK(self.mode)
 
     @property
@@ -62,16 +62,19 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def stat_blocks(self) -> int:
-        """Blocks of 512 bytes, as st_blocks says it."""
-        return -(-self.allocated // _STAT_BLOCK_BYTES)  # rounded up; a listing asks this of every entry
+        """The allocated size in 512-byte blocks, as in st_blocks."""
+        return -(-self.allocated // _STAT_BLOCK_BYTES)  # rounded up; computed for every entry of a listing
 
     def with_permissions(self, mode: int) -> int:
-        """Our type with the permissions of `mode`."""
+        """Return this inode's type bits combined with the permission bits of `mode`."""
         return self.kind | (mode & _PERMISSIONS)
 
 
 def without_privileges(mode: int) -> int:
-    """The mode after a write, truncate or chown by another: setuid goes, and setgid where it means anything."""
+    """Return the mode after a write, truncate or chown by another user.
+
+    The setuid bit is cleared, and so is the setgid bit if the file is group-executable.
+    """
     mode &= ~stat.S_ISUID
     if mode & stat.S_IXGRP:
         mode &= ~stat.S_ISGID

@@ -1,16 +1,16 @@
-"""A folder of plain files that a node keeps because their home does not have them."""
+"""A directory of plain files that a node preserves because the primary region does not have them."""
 
 import attrs
 
 
 @attrs.frozen
 class KeptFolder:
-    """As it was found. Paths are as people are shown them."""
+    """The result of scanning such a directory. Paths are escaped for display."""
 
     path: str
-    made: int  # seconds since 1970
+    made: int  # Unix time in seconds
     uid: int
-    files: tuple[str, ...]  # from the volume's root
-    size: int  # of these
-    more: bool  # there are others
-    notes: str  # the file that has what its files do not show; empty: there is none
+    files: tuple[str, ...]  # relative to the volume root
+    size: int  # total size of the listed files
+    more: bool  # the list is truncated
+    notes: str  # file describing what the files alone do not show; empty if there is none

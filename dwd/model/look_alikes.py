@@ -1,11 +1,15 @@
-"""Characters of a name that pass for others, or for nothing: by them two names would look the same.
+"""Detection of confusable and invisible characters, which can make two names look identical.
 
-Five kinds: what is printable and leaves no mark; an accent that is written apart from its letter (é may be one
-character or two), or has none; a mark that looks like a slash, a backslash, a dot, a hyphen or a straight quote; a
-letter in another form, as mathematics and Roman numerals have them; a letter that looks like a plain Latin one, in a
-word with Latin letters. A whole word of another script stays as it is, though it may look like an English one: names
-in every language are to be read. So do curly quotes, long dashes and the wide forms of East Asia: they are in everyday
-names, and an eye tells them apart.
+Five kinds are detected:
+- printable characters that render as nothing;
+- combining accents that are decomposed (é can be one code point or two) or have no base letter;
+- marks that resemble a slash, backslash, dot, hyphen or straight quote;
+- alternative letter forms, such as mathematical letters and Roman numerals;
+- letters that resemble plain Latin ones, inside a word that contains Latin letters.
+
+A word written entirely in another script is not flagged even if it resembles an English word, because names in every
+language must stay readable. Curly quotes, long dashes and East Asian full-width forms are not flagged either: they are
+common in names and visually distinct.
 """
 
 import unicodedata
@@ -31,11 +35,11 @@ _LIKE_LATIN: Final = frozenset(
     "\u0430\u0435\u043e\u0440\u0441\u0443\u0445\u0455\u0456\u0458\u04bb\u04cf\u0501\u051b\u051c\u051d"
     "\u0555\u0570\u0578\u057d\u0585"
 )
-_LIKE_LATIN_SCRIPTS: Final = ("CHEROKEE ", "COPTIC ", "LISU ")  # most of their letters do
+_LIKE_LATIN_SCRIPTS: Final = ("CHEROKEE ", "COPTIC ", "LISU ")  # most of their letters resemble Latin ones
 
 
 def look_alikes(text: str) -> frozenset[int]:
-    """Where in a text they stand."""
+    """Return the positions of the confusable characters in `text`."""
     if text.isascii():
         return frozenset()
     return frozenset((*_without_a_look_of_their_own(text), *_among_latin_letters(text)))
@@ -56,7 +60,10 @@ def _without_a_look_of_their_own(text: str) -> Iterator[int]:
 
 
 def _is_another_form(text: str, at: int) -> bool:
-    """Whether it is a plain letter in disguise; a Roman numeral beside letters of another script passes for none."""
+    """Return whether a character is an alternative form of a plain letter.
+
+    A Roman numeral next to letters of another script is not considered confusable.
+    """
     char = text[at]
     kind = unicodedata.decomposition(char).partition(" ")[0]
     if kind != "<compat>" or not char.isidentifier():

@@ -1,7 +1,7 @@
-"""How many pieces a segment is cut into, how many of them may be lost (D9), and what that asks of the bricks.
+"""Protection modes: the data and parity shard counts of a segment, and the bricks they require.
 
-Rules: a mode is its k and m; RAID6, RAIDZ3 and ReedSolomon are spellings of them. A failure domain may hold at
-most m shards of a segment, or its loss would lose the segment.
+A mode is defined by k and m; RAID6, RAIDZ3 and ReedSolomon are aliases. A failure domain may hold at most m shards of a
+segment, or losing the domain would lose the segment.
 """
 
 import re
@@ -13,14 +13,14 @@ from dwd.model.errors import BadConfig
 from dwd.model.limits import SHARDS_MAX
 from dwd.model.units import div_ceil, round_up
 
-_SHARD_ALIGNMENT: Final = 64  # bytes; what ISA-L's vector loops like
+_SHARD_ALIGNMENT: Final = 64  # bytes; suits ISA-L's vector loops
 _NAMED: Final = {"none": (1, 0), "raid6": (4, 2), "raidz3": (5, 3)}
 _PROFILE: Final = re.compile(
     r"(?P<k>\d{1,2})\+(?P<m>\d{1,2})|(?P<family>reedsolomon|raid6|raidz3)\((?P<fk>\d{1,2})\+(?P<fm>\d{1,2})\)",
     re.IGNORECASE | re.ASCII,
 )
 _REPLICAS: Final = re.compile(r"replica(\d{1,2})", re.IGNORECASE | re.ASCII)
-_FAMILY_M: Final = {"raid6": 2, "raidz3": 3}  # what the name promises
+_FAMILY_M: Final = {"raid6": 2, "raidz3": 3}  # parity count implied by the name
 
 
 class Protection(msgspec.Struct, frozen=True, array_like=True):
@@ -31,33 +31,33 @@ class Protection(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def width(self) -> int:
-        """Shards, and so bricks, of a segment."""
+        """The number of shards, and therefore bricks, per segment."""
         return self.k + self.m
 
     @property
     def name(self) -> str:
-        """The spelling that parse_protection reads back."""
+        """The canonical name, as accepted by parse_protection()."""
         if self.k == 1:
             return "None" if self.m == 0 else f"Replica{self.m + 1}"
         return f"{self.k}+{self.m}"
 
     @property
     def overhead(self) -> float:
-        """Bytes on bricks for each byte of data."""
+        """Bytes stored on bricks per byte of data."""
         return self.width / self.k
 
     @property
     def least_bricks(self) -> int:
-        """Bricks that a segment needs at full width."""
+        """The number of bricks needed to store a segment at full width."""
         return self.width
 
     @property
     def least_domains(self) -> int:
-        """Failure domains that it takes to survive the loss of any one of them."""
+        """The number of failure domains needed to survive the loss of any one of them."""
         return div_ceil(self.width, self.m) if self.m else 1
 
     def shard_length(self, segment_length: int) -> int:
-        """Bytes of each shard's body: the segment's k-th part, rounded up and padded with zeros."""
+        """Return the size of each shard body: one k-th of the segment, rounded up and zero-padded."""
         return round_up(div_ceil(segment_length, self.k), _SHARD_ALIGNMENT)
 
 
@@ -77,10 +77,12 @@ PROFILES: Final = (
 
 
 def parse_protection(text: str) -> Protection:
-    """Read None, Replica2 (or 3, or more), RAID6, RAIDZ3, k+m, or ReedSolomon, RAID6 or RAIDZ3 with (k+m), in any case.
+    """Parse a protection mode, ignoring case.
+
+    Accepts None, ReplicaN, RAID6, RAIDZ3, k+m, ReedSolomon(k+m), RAID6(k+m) and RAIDZ3(k+m).
 
     Raises:
-        BadConfig: another word, or k and m out of range.
+        BadConfig: the name is unknown, or k or m is out of range.
     """
     named = _NAMED.get(text.strip().lower())
     if named is not None:
@@ -105,32 +107,34 @@ def _check_family(text: str, family: str | None, m: int) -> None:
 
 
 def check_fits(protection: Protection, bricks: int, domains: int | None = None) -> None:
-    """See that a mode can be had on so many bricks in so many failure domains (None: each brick is one).
+    """Check that a mode fits the given numbers of bricks and failure domains (None: one domain per brick).
 
     Raises:
-        BadConfig: it cannot; the text names what is missing.
+        BadConfig: it does not fit; the message says what is missing.
     """
     domains = bricks if domains is None else domains
     missing = []
     if bricks < protection.least_bricks:
-        missing.append(f"{protection.least_bricks} bricks, and there are {bricks}")
+        missing.append(f"{protection.least_bricks} bricks (found {bricks})")
     if domains < protection.least_domains:
-        missing.append(f"{protection.least_domains} failure domains, and there are {domains}")
+        missing.append(f"{protection.least_domains} failure domains (found {domains})")
     if missing:
-        raise BadConfig(f"protection {protection.name} needs {' and '.join(missing)}; add bricks or choose another")
+        raise BadConfig(
+            f"protection {protection.name} needs {' and '.join(missing)}; add bricks or choose another mode"
+        )
 
 
 def fitting(wanted: Protection, bricks: int, domains: int | None = None) -> Protection:
-    """The wanted mode if it fits, else the strongest that does: m is kept as long as possible, then k.
+    """Return the wanted mode if it fits, otherwise the strongest that does, preserving m in preference to k.
 
-    A single failure domain is lost with everything in it, whatever the mode: its bricks are then counted as
-    domains, since losing some of them is all that can be survived.
+    No mode survives the loss of the only failure domain. In that case each brick counts as a domain, since brick
+    failures are all that can be survived.
 
     Raises:
-        BadConfig: there is no brick.
+        BadConfig: there are no bricks.
     """
     if bricks < 1:
-        raise BadConfig(f"protection {wanted.name} needs {wanted.least_bricks} bricks, and there are none")
+        raise BadConfig(f"protection {wanted.name} needs {wanted.least_bricks} bricks, but there are none")
     domains = bricks if domains is None or domains <= 1 else min(domains, bricks)
     m = min(wanted.m, bricks - 1)
     width = min(bricks, m * domains) if m else bricks

@@ -1,6 +1,6 @@
-"""Which request is being performed: what is logged meanwhile, in any task or thread, belongs to it."""
+"""The id of the current request, attached to everything logged for it in any task or thread."""
 
 from contextvars import ContextVar
 from typing import Final
 
-REQUEST_ID: Final[ContextVar[str]] = ContextVar("REQUEST_ID", default="")  # empty: nobody asked
+REQUEST_ID: Final[ContextVar[str]] = ContextVar("REQUEST_ID", default="")  # empty outside a request

@@ -1,4 +1,4 @@
-"""Segments and the extents that point into them (D1)."""
+"""Segments and the extents that point into them."""
 
 from typing import Final
 
@@ -7,11 +7,11 @@ import msgspec
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 
-NOWHERE: Final = 1 << 32  # as the offset of a range in its segment: another region could not give these bytes
+NOWHERE: Final = 1 << 32  # sentinel segment offset: a remote region could not supply this range
 
 
 class Placed(msgspec.Struct, frozen=True, array_like=True):
-    """One range that was packed into a segment: where it was for a file, and where it lies here."""
+    """A file range packed into a segment, with its offsets in the file and in the segment."""
 
     inode: InodeNumber
     offset: int  # in the file
@@ -20,28 +20,28 @@ class Placed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Segment(msgspec.Struct, frozen=True, array_like=True):
-    """A stored segment. Its bytes never change; `live` does, and bricks[i], which holds shard i."""
+    """A stored segment. Its data is immutable, but `live` and `bricks` change. bricks[i] holds shard i."""
 
     changed: LogIndex
     id: SegmentId
     protection: Protection
     length: int
-    live: int  # bytes that extents still point at
+    live: int  # bytes still referenced by extents
     bricks: tuple[BrickId, ...]
-    digest: bytes  # BLAKE3 of its bytes
-    wanted: Protection | None = None  # written at a fallback: what it is to have; None: it has it
+    digest: bytes  # BLAKE3 of its data
+    wanted: Protection | None = None  # target protection if written with a fallback mode, otherwise None
 
     @property
     def meant(self) -> Protection:
-        """The protection that it is to have."""
+        """The segment's target protection."""
         return self.wanted or self.protection
 
 
 class Extent(msgspec.Struct, frozen=True, array_like=True):
-    """A range of a file; its offset is in its key.
+    """A range of a file. Its file offset is part of its key.
 
-    Its bytes are in a segment, or here (`data`) when they came inline (D2); or in neither, when another region
-    could not give them (ADR 31).
+    The data is in a segment, or in `data` if it was written inline. It is in neither if a remote region could not
+    supply it (ADR 31).
     """
 
     changed: LogIndex
@@ -52,16 +52,16 @@ class Extent(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def inline(self) -> bool:
-        """Whether no segment has the bytes: they are in the record itself, or missing."""
+        """Whether the data is not in a segment: it is either stored in this record or missing."""
         return self.segment == 0
 
     @property
     def missing(self) -> bool:
-        """Whether the file has bytes here that this region has not."""
+        """Whether this range has data that is unavailable in this region."""
         return self.segment == 0 and not self.data
 
     def part(self, skip: int, length: int) -> "Extent":
-        """The piece that begins `skip` bytes into this one."""
+        """Return the sub-extent of `length` bytes that starts `skip` bytes into this one."""
         if self.inline:
             return Extent(self.changed, length, data=self.data[skip : skip + length])
         return Extent(self.changed, length, self.segment, self.at + skip)

@@ -1,8 +1,8 @@
-r"""Names and text as people may see them: one line, no control of the terminal, always encodable.
+r"""Escaping of names and text for display: one line, no terminal control sequences, always encodable.
 
-A name is bytes (D1, promise 5). shown_name() is reversible: a backslash is doubled, and what is not printable or passes
-for something else becomes \xNN or \uNNNN, so two names do not look the same. shown_text() is for text that is already
-meant to be read: it only takes the harm out, and doing it twice changes nothing.
+File names are arbitrary bytes. shown_name() is reversible: backslashes are doubled, and unprintable or confusable
+characters become \xNN or \uNNNN, so that distinct names look different. shown_text() is for text that is already
+human-readable: it escapes only unprintable characters and is idempotent.
 """
 
 import re
@@ -14,13 +14,13 @@ from dwd.model.look_alikes import look_alikes
 _WRITTEN: Final = re.compile(
     r"\\(?:(?P<itself>\\)|x(?P<byte>[0-9a-f]{2})|u(?P<two>[0-9a-f]{4})|U(?P<four>[0-9a-f]{8}))"
 )
-_ESCAPED_BYTES: Final = range(0xDC80, 0xDD00)  # how surrogateescape carries bytes that are no UTF-8
+_ESCAPED_BYTES: Final = range(0xDC80, 0xDD00)  # surrogateescape's encoding of bytes that are not valid UTF-8
 _ASCII: Final = range(0x80)
 _TWO_BYTES: Final = range(0x1_0000)
 
 
 def shown_name(name: bytes) -> str:
-    """A file name or path, reversibly, on one line."""
+    """Escape a file name or path reversibly, on one line."""
     text = name.decode("utf-8", "surrogateescape")
     alike = look_alikes(text)
     return "".join(
@@ -29,7 +29,7 @@ def shown_name(name: bytes) -> str:
 
 
 def read_name(shown: str) -> bytes:
-    """The name that shown_name() wrote. A backslash that it would not have written stands for itself."""
+    """Reverse shown_name(). A backslash that does not start a valid escape is taken literally."""
     raw, position = b"", 0
     for match in _WRITTEN.finditer(shown):
         raw += shown[position : match.start()].encode("utf-8", "surrogateescape") + _meant(match)
@@ -47,14 +47,14 @@ def _meant(match: re.Match[str]) -> bytes:
 
 
 def shown_text(text: str) -> str:
-    """Text with every unprintable character (also surrogates, line ends, bidirectional marks) escaped."""
+    """Escape every unprintable character, including surrogates, newlines and bidirectional marks."""
     return text if text.isprintable() else "".join(_shown(char) for char in text)
 
 
 def shown_error(error: Exception) -> str:
-    """Its message, which may quote what somebody typed: a letter that passes for another may be just what is wrong."""
+    """Return an error's message with confusables escaped, since one in the user's input may be the cause."""
     text = str(error)
-    alike = look_alikes(_WRITTEN.sub(lambda written: " " * len(written[0]), text))  # an escape is no part of a word
+    alike = look_alikes(_WRITTEN.sub(lambda written: " " * len(written[0]), text))  # escapes are not part of a word
     return shown_text("".join(_escaped(char) if at in alike else char for at, char in enumerate(text)))
 
 

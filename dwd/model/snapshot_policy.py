@@ -1,4 +1,4 @@
-"""When a replica copies its state."""
+"""The policy for taking Raft snapshots."""
 
 import attrs
 
@@ -8,9 +8,9 @@ from dwd.model.units import MIB
 
 @attrs.frozen
 class SnapshotPolicy:
-    """When a replica copies its state, so that the log need not keep what is in it; the first reason counts."""
+    """Thresholds at which a replica snapshots its state so the log can be truncated. Any one triggers it."""
 
-    entries: int = 100_000  # applied since the last one
-    bytes: int = 64 * MIB  # of commands, since the last one
-    age_s: float = 86_400.0  # since the last one, if anything was applied
-    trailing: int = LOG_TRAILING_ENTRIES  # entries before a snapshot, which stay in the log
+    entries: int = 100_000  # entries applied since the last snapshot
+    bytes: int = 64 * MIB  # command bytes since the last snapshot
+    age_s: float = 86_400.0  # time since the last snapshot, if anything was applied
+    trailing: int = LOG_TRAILING_ENTRIES  # entries before a snapshot that stay in the log

@@ -1,7 +1,7 @@
-"""What a volume is for, and what it is to survive: five tiers and four levels of availability choose its defaults (D9).
+"""Tiers and availability levels, which select a volume's default policy.
 
-Rules: a Policy is valid. What a user says goes before what a tier says. An availability names the failure domain,
-and leaves the protection alone.
+There are five tiers and four availability levels. A `Policy` is always valid. Explicit settings override the tier's
+defaults. The availability level selects the failure domain and does not affect the protection mode.
 """
 
 from enum import StrEnum
@@ -16,11 +16,11 @@ from dwd.model.protection import Protection
 from dwd.model.topology import Level
 
 SCRUB_DAYS_DEFAULT: Final = 14
-SCRUB_DAYS_MAX: Final = 3650  # refuse: whoever wants no scrub at all has misunderstood it
+SCRUB_DAYS_MAX: Final = 3650  # refuse; scrubbing cannot be disabled
 
 
 class Tier(StrEnum):
-    """Who uses the volume, and for what."""
+    """The intended use of a volume."""
 
     INDIVIDUAL = "individual"
     SMB = "smb"
@@ -30,16 +30,16 @@ class Tier(StrEnum):
 
 
 class Availability(StrEnum):
-    """The largest thing that may fail while files go on being read and written."""
+    """The largest unit that can fail while files remain readable and writable."""
 
     SINGLE = "single"  # a brick
     REDUNDANT = "redundant"  # a node
-    GEO_REDUNDANT = "geo-redundant"  # a rack, and another region has a copy
+    GEO_REDUNDANT = "geo-redundant"  # a rack, with a copy in another region
     GLOBAL = "global"  # a region
 
 
 class Choices(msgspec.Struct, frozen=True, array_like=True):
-    """What was said of a volume that all its nodes must heed alike; None: nothing."""
+    """Volume settings that must be the same on all nodes. None means unset."""
 
     tier: Tier | None = None
     availability: Availability | None = None
@@ -51,15 +51,15 @@ NOTHING_CHOSEN: Final = Choices()
 
 @attrs.frozen
 class Policy:
-    """What a volume does when nothing else was said of a file or a brick."""
+    """A volume's defaults, used unless a file or brick overrides them."""
 
     protection: Protection
     level: Level  # shards of a segment are spread over failure domains of this level
-    scrub_days: int = SCRUB_DAYS_DEFAULT  # in which everything is read once
+    scrub_days: int = SCRUB_DAYS_DEFAULT  # period in which all data is read once
     metadata_mirrors: int | None = None  # None: m + 1
 
     def __attrs_post_init__(self) -> None:
-        """Raises BadConfig: a number is out of range."""
+        """Validate the numeric fields. Raises BadConfig if one is out of range."""
         _check_range("scrub_days", self.scrub_days, SCRUB_DAYS_MAX)
         if self.metadata_mirrors is not None:
             _check_range("metadata_mirrors", self.metadata_mirrors, SHARDS_MAX)
@@ -67,7 +67,7 @@ class Policy:
 
 def _check_range(name: str, value: int, most: int) -> None:
     if not 1 <= value <= most:
-        raise BadConfig(f"{name} = {value}: it must be between 1 and {most}")
+        raise BadConfig(f"{name} = {value}: must be between 1 and {most}")
 
 
 _TIERS: Final = {
@@ -87,12 +87,12 @@ _Word = TypeVar("_Word", Tier, Availability)
 
 
 def parse_tier(text: str) -> Tier:
-    """Read a tier's name, in any case. Raises BadConfig."""
+    """Parse a tier name, ignoring case. Raises BadConfig."""
     return _word(Tier, "tier", text)
 
 
 def parse_availability(text: str) -> Availability:
-    """Read the name of an availability level, in any case. Raises BadConfig."""
+    """Parse an availability level, ignoring case. Raises BadConfig."""
     return _word(Availability, "availability", text)
 
 
@@ -105,7 +105,7 @@ def choose_policy(
     scrub_days: int | None = None,
     metadata_mirrors: int | None = None,
 ) -> Policy:
-    """What was said, and for what was not, what the tier and the availability mean.
+    """Build a policy from explicit settings, with defaults from the tier and availability level.
 
     Raises:
         BadConfig: a number is out of range.
@@ -124,4 +124,4 @@ def _word(kind: type[_Word], what: str, text: str) -> _Word:
     for word in kind:
         if wanted in {word.value, word.value.replace("-", "")}:
             return word
-    raise BadConfig(f"{what} {text!r} is none of {', '.join(kind)}")
+    raise BadConfig(f"{what} {text!r} must be one of {', '.join(kind)}")

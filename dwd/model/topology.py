@@ -1,7 +1,7 @@
-"""Where a brick stands, and what it may be used for: failure domains and standings (D8).
+"""Failure domains and the administrative states of bricks.
 
-Rules: what stands closer together is lost together, so a domain is named by the whole way down to it. Every
-Domain is valid; its text is what records keep.
+Failure domains are nested, so each is named by its full path from the region down. A `Domain` is always valid, and
+records store its text form.
 """
 
 import re
@@ -15,30 +15,30 @@ from dwd.model.errors import BadConfig
 from dwd.model.ids import NO_BRICK, BrickId, NodeId
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", re.ASCII)
-HERE: Final = "default"  # region, zone and rack when nobody named them
+HERE: Final = "default"  # default name of a region, zone or rack
 
 
 class Standing(IntEnum):
-    """What the operator, or the brick's own health, made of a brick."""
+    """The administrative state of a brick, set by the operator or by health monitoring."""
 
     ACTIVE = 1
-    DRAINING = 2  # readable, takes nothing new, is emptied
-    EJECTED = 3  # suspected for good: not written, read last
-    REMOVED = 4  # a tombstone: its id is never used again
+    DRAINING = 2  # readable; accepts no new shards and is being emptied
+    EJECTED = 3  # permanently suspect: never written, read last
+    REMOVED = 4  # tombstone: its id is never reused
 
     @property
     def takes_new(self) -> bool:
-        """Whether new shards may be placed there."""
+        """Whether new shards may be placed on the brick."""
         return self is Standing.ACTIVE
 
     @property
     def readable(self) -> bool:
-        """Whether shards may be looked for there."""
+        """Whether shards may be read from the brick."""
         return self is not Standing.REMOVED
 
 
 class Level(StrEnum):
-    """How far apart the shards of a segment stand: what a failure takes at once."""
+    """The failure domain level across which a segment's shards are spread."""
 
     REGION = "region"
     ZONE = "zone"
@@ -56,7 +56,7 @@ def _check_name(domain: "Domain", attribute: "attrs.Attribute[str]", value: str)
 
 @attrs.frozen
 class Domain:
-    """The place of a node."""
+    """The failure domain of a node."""
 
     region: str = attrs.field(validator=_check_name)
     rack: str = attrs.field(validator=_check_name)
@@ -65,23 +65,23 @@ class Domain:
 
     @property
     def text(self) -> str:
-        """The spelling that parse_domain reads back; a zone that nobody named is not in it."""
+        """The text form, as accepted by parse_domain(). The default zone is omitted."""
         if self.zone == HERE:
             return f"{self.region}/{self.rack}/{self.node}"
         return "/".join(self.way)
 
     @property
     def way(self) -> tuple[str, str, str, str]:
-        """From wide to narrow."""
+        """The path components, from widest to narrowest."""
         return self.region, self.zone, self.rack, self.node
 
     def at(self, level: Level, brick: BrickId) -> str:
-        """The name of what a brick here is lost together with, at a level."""
+        """Return the name of the failure domain at `level` that contains a brick of this node."""
         way = (*self.way, str(brick))
         return "/".join(way[: list(Level).index(level) + 1])
 
     def distance(self, other: "Domain") -> int:
-        """How far away another node is: 0 this node, 1 its rack, 2 its zone, 3 its region, 4 anywhere."""
+        """Return the distance to a node: 0 same node, 1 same rack, 2 same zone, 3 same region, 4 otherwise."""
         shared = 0
         for ours, theirs in zip(self.way, other.way, strict=True):
             if ours != theirs:
@@ -91,9 +91,9 @@ class Domain:
 
 
 def level_to_spread_over(wanted: Level, domains: Iterable[str]) -> Level:
-    """The wanted one; but the node, while bricks in these domains all stand in one rack, zone or region.
+    """Return the wanted level, or NODE if all the domains lie in one rack, zone or region at that level.
 
-    Nothing survives the loss of the only one, and to keep shards apart by it would let one node have them all.
+    Nothing survives the loss of the only domain, and spreading at that level would allow one node to hold every shard.
     """
     if wanted in {Level.NODE, Level.BRICK}:
         return wanted
@@ -103,15 +103,15 @@ def level_to_spread_over(wanted: Level, domains: Iterable[str]) -> Level:
 
 
 def default_domain(node: NodeId) -> Domain:
-    """The place of a node of which nothing was said."""
+    """Return the failure domain of a node with no configured location."""
     return Domain(HERE, HERE, str(node))
 
 
 def parse_domain(text: str) -> Domain:
-    """Read "region/rack/node", or "region/zone/rack/node".
+    """Parse "region/rack/node" or "region/zone/rack/node".
 
     Raises:
-        BadConfig: there are more or fewer parts, or one is no name.
+        BadConfig: the number of components is wrong, or a component is not a valid name.
     """
     match text.split("/"):
         case region, rack, node:

@@ -1,11 +1,12 @@
-"""Traces: what was done for one operation, and where its time went, over processes and nodes (W3C Trace Context).
+"""Distributed tracing of operations across processes and nodes (W3C Trace Context).
 
-Rules: what is being traced is known by TRACE, in any task or thread; who does something for it says so with Stretch,
-which costs a look where nothing is traced. No span names a file or tells its bytes. Nothing here has a clock or
-randomness: the sink that a trace belongs to has them.
+TRACE holds the current span in any task or thread. Code records a child span with `Stretch`, which costs one lookup
+when the operation is not traced. Spans never contain file names or file data. This module uses no clock or randomness;
+the trace's sink supplies both.
 
-What is not sampled has ids all the same, which both ends of a mount's connection can compute (derived_context): so what
-turns out to be slow or to fail can be told as one trace afterwards, though no message carried it.
+Unsampled operations have ids too, which both ends of a mount connection can compute (derived_context). An operation
+that turns out to be slow or to fail can therefore be reported as one trace afterward, even though no message carried
+its context.
 """
 
 from collections.abc import Mapping
@@ -22,49 +23,47 @@ from dwd.model.errors import DwError
 
 TRACE_BYTES: Final = 16
 SPAN_BYTES: Final = 8
-CONTEXT_BYTES: Final = (
-    TRACE_BYTES + SPAN_BYTES
-)  # a trace and the span that asks; that it is sampled goes without saying
+CONTEXT_BYTES: Final = TRACE_BYTES + SPAN_BYTES  # trace id and parent span id; implies sampled
 
 
 class SpanKind(IntEnum):
-    """What a span is to its parent; OTLP's numbers."""
+    """A span's relationship to its parent. The values are those of OTLP."""
 
     INTERNAL = 1
-    SERVER = 2  # what another process asked for
-    CLIENT = 3  # another process was asked
+    SERVER = 2  # handles a request from another process
+    CLIENT = 3  # sends a request to another process
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True):
-    """Something that was done, and is over. Times are nanoseconds since 1970."""
+    """A completed span. Times are nanoseconds since the Unix epoch."""
 
     trace: bytes
     id: bytes
-    parent: bytes  # empty: it is the first
+    parent: bytes  # empty for a root span
     name: str
     kind: int
     begun_ns: int
     ended_ns: int
-    failure: str = ""  # an error code; empty: it went well
+    failure: str = ""  # error code; empty on success
     facts: dict[str, str | int] = {}
 
 
 class Sink(Protocol):
-    """Where spans go, with what a trace needs of the world. May be called from any thread; never waits."""
+    """The destination for spans, and their source of time and ids. Thread-safe and non-blocking."""
 
     def now_ns(self) -> int:
-        """The time of day."""
+        """Return the wall-clock time in nanoseconds."""
 
     def new_id(self) -> bytes:
-        """SPAN_BYTES that nobody else has."""
+        """Return a unique span id of SPAN_BYTES bytes."""
 
     def record(self, span: Span) -> None:
-        """Keep a span, or drop it and count that."""
+        """Store a span, or drop it and count the drop."""
 
 
 @attrs.frozen
 class Active:
-    """A span that is not over yet."""
+    """A span in progress."""
 
     trace: bytes
     id: bytes
@@ -72,7 +71,7 @@ class Active:
 
     @property
     def context(self) -> bytes:
-        """What another process is told."""
+        """The trace context to propagate to another process."""
         return self.trace + self.id
 
 
@@ -80,7 +79,7 @@ TRACE: Final[ContextVar[Active | None]] = ContextVar("TRACE", default=None)
 
 
 class Stretch:
-    """A stretch of code that is a span, if it is traced."""
+    """A context manager that records a span if the current operation is traced."""
 
     __slots__ = ("_above", "_active", "_begun_ns", "_facts", "_kind", "_name", "_token")
 
@@ -116,21 +115,21 @@ class Stretch:
 
 
 def failure_of(error: BaseException) -> str:
-    """The code of an error; of what is none of ours its kind, such as Cancelled."""
+    """Return the code of a `DwError`, or the type name of any other exception, such as Cancelled."""
     return error.code if isinstance(error, DwError) else type(error).__name__
 
 
 def derived_context(session: bytes, correlation: int) -> bytes:
-    """The context of a call that carried none."""
+    """Derive the trace context of a call that carried none."""
     seed = session + correlation.to_bytes(8, "little")
     return xxhash.xxh3_128_digest(seed) + xxhash.xxh3_64_digest(seed)
 
 
 def trace_of(context: bytes) -> bytes:
-    """The trace that a context names."""
+    """Return the trace id of a context."""
     return context[:TRACE_BYTES]
 
 
 def span_of(context: bytes) -> bytes:
-    """The span that a context names."""
+    """Return the span id of a context."""
     return context[TRACE_BYTES:]

@@ -1,4 +1,4 @@
-"""Byte units, and reading quantities that people write."""
+"""Byte and time units, and integer rounding helpers."""
 
 from typing import Final
 
@@ -16,5 +16,5 @@ def div_ceil(dividend: int, divisor: int) -> int:
 
 
 def round_up(value: int, multiple: int) -> int:
-    """The least multiple that is not below value."""
+    """Return the smallest multiple of `multiple` that is at least `value`."""
     return div_ceil(value, multiple) * multiple
