@@ -1,4 +1,4 @@
-// The page: a login if the address brought one, then what the node tells, as it tells it.
+// Dashboard entry point: log in if the URL carries a token, then render the node's event stream.
 
 import { Chart } from "./charts.js";
 import { byId, mark, say } from "./dom.js";
@@ -10,10 +10,10 @@ const AGAIN_MS = 3000;
 const SILENT_MS = 6000;
 
 const charts = [
-  new Chart("Throughput of mounts", [["read", "read"], ["written", "written"]], rate, 1024),
-  new Chart("Requests", [["operations", "all"], ["failed", "failed"]], perSecond),
-  new Chart("Latency: 99 in 100 are faster", [["read_slowest", "reads"], ["write_slowest", "writes"], ["name_slowest", "names"]], latency),
-  new Chart("Segments on bricks", [["segment_read", "read"], ["segment_written", "written"], ["background", "background"]], rate, 1024),
+  new Chart("Mount throughput", [["read", "read"], ["written", "written"]], rate, 1024),
+  new Chart("Request rate", [["operations", "total"], ["failed", "failed"]], perSecond),
+  new Chart("Latency (p99)", [["read_slowest", "reads"], ["write_slowest", "writes"], ["name_slowest", "metadata"]], latency),
+  new Chart("Segment I/O on bricks", [["segment_read", "read"], ["segment_written", "written"], ["background", "background"]], rate, 1024),
 ];
 
 let samples = null;
@@ -22,11 +22,11 @@ let silence = 0;
 
 function live(state, text) {
   mark(byId("live"), "data-state", state);
-  mark(byId("all"), "data-state", state); // what is not of now is faint
+  mark(byId("all"), "data-state", state); // dims stale data
   say(byId("live"), text);
 }
 
-/** Add the new figures to those that are here; what a node that started anew has not, goes. */
+/** Append the samples that are newer than the last one held, keeping at most SAMPLES_MAX. */
 function take(fresh) {
   if (samples === null) samples = Object.fromEntries(Object.keys(fresh).map((name) => [name, []]));
   const last = samples.time.at(-1) ?? 0;
@@ -64,26 +64,26 @@ function show(told) {
   showCharts();
   live("live", "live");
   clearTimeout(silence);
-  silence = setTimeout(() => live("waiting", "no word from the node"), SILENT_MS);
+  silence = setTimeout(() => live("waiting", "no updates from the node"), SILENT_MS);
 }
 
 function close(refused) {
   byId("closed").hidden = false;
   byId("all").hidden = true;
   byId("refused").hidden = !refused;
-  live("closed", "closed");
+  live("closed", "not logged in");
 }
 
 function listen() {
   const events = new EventSource("events");
   events.onmessage = (event) => show(JSON.parse(event.data));
   events.onerror = () => {
-    live("waiting", "the node does not answer");
-    if (events.readyState === EventSource.CLOSED) setTimeout(() => begin(), AGAIN_MS); // it answered, and said no
+    live("waiting", "node not responding");
+    if (events.readyState === EventSource.CLOSED) setTimeout(() => begin(), AGAIN_MS); // the server rejected the stream
   };
 }
 
-/** `refused`: the address brought a login that is good no more; a browser that is in already needs none. */
+/** Start streaming if this browser has a session, otherwise show the login panel. `refused`: the token was rejected. */
 async function begin(refused = false) {
   try {
     const answer = await fetch("session");
@@ -91,12 +91,12 @@ async function begin(refused = false) {
     if (open) listen();
     else close(refused);
   } catch {
-    live("waiting", "the node does not answer");
+    live("waiting", "node not responding");
     setTimeout(() => begin(refused), AGAIN_MS);
   }
 }
 
-/** The login stands behind the address's #, which no request carries, and goes from it at once. */
+/** Log in with the one-time token in the URL fragment, which browsers never send, and remove it from the URL. */
 async function enter() {
   const word = location.hash.slice(1);
   if (!word || word === "main") return true;
@@ -112,6 +112,6 @@ async function start() {
 }
 
 window.addEventListener("hashchange", () => {
-  if (location.hash !== "#main") location.reload(); // another login was pasted into the address
+  if (location.hash !== "#main") location.reload(); // a new login link was pasted into the address bar
 });
 start();

@@ -1,4 +1,4 @@
-// Lines over time, drawn as SVG: coloured by the style sheet, read with a pointer or with the arrow keys.
+// SVG time-series charts. The style sheet sets the colors; the pointer or arrow keys select a sample.
 
 import { draw, make, mark, say } from "./dom.js";
 import { clock } from "./figures.js";
@@ -7,7 +7,7 @@ const HEIGHT = 132;
 const MARGIN = { left: 64, right: 8, top: 8, bottom: 20 };
 const STEPS = 3;
 
-/** The next "round" number from which STEPS equal steps lead to 0. */
+/** Return the y-axis maximum: the smallest value that covers `most` in STEPS equal, round steps. */
 function ceiling(most, base) {
   if (!(most > 0)) return 0;
   const power = Math.max(base === 1024 ? 1 : 0, base ** Math.floor(Math.log(most / STEPS) / Math.log(base)));
@@ -17,12 +17,12 @@ function ceiling(most, base) {
 }
 
 export class Chart {
-  /** `lines` are [column, name]; `base`: 1024 of bytes, 10 of everything else. */
+  /** Each of `lines` is [column, label]. `base` is 1024 for bytes and 10 otherwise. */
   constructor(title, lines, show, base = 10) {
     this.lines = lines;
     this.show = show;
     this.base = base;
-    this.cursor = null; // which sample is pointed at; null: the last
+    this.cursor = null; // index of the selected sample; null selects the latest
     this.values = lines.map(() => make("output", { class: "value" }));
     const legend = lines.map(([, name], index) =>
       make("li", {}, make("span", { class: `swatch line-${index}`, "aria-hidden": "true" }), make("span", { text: name }), this.values[index]),
@@ -48,7 +48,7 @@ export class Chart {
     new ResizeObserver(() => this.redraw()).observe(this.drawing);
   }
 
-  /** Show columns from `start` to `end`. */
+  /** Plot the samples from time `start` to time `end`. */
   update(samples, start, end) {
     this.samples = samples;
     this.start = start;
@@ -81,7 +81,7 @@ export class Chart {
     this.read();
   }
 
-  /** A line, broken where nothing was measured. */
+  /** Return the SVG path of a series, with gaps where samples are missing. */
   path(column) {
     const parts = [];
     let last = null;
@@ -119,7 +119,7 @@ export class Chart {
     this.grid.replaceChildren(...marks);
   }
 
-  /** Say what the lines are at the cursor. */
+  /** Update the legend and ARIA label with the values at the cursor. */
   read() {
     const length = this.samples.time.length;
     const at = this.cursor === null ? length - 1 : Math.min(this.cursor, length - 1);
@@ -136,7 +136,7 @@ export class Chart {
       mark(this.pointer, "x2", this.x(this.samples.time[at]));
     }
     const told = this.lines.map(([, name], index) => `${name} ${this.values[index].textContent}`).join(", ");
-    mark(this.drawing, "aria-label", `${this.title}, ${this.when.textContent}: ${told}. Arrow keys go back in time.`);
+    mark(this.drawing, "aria-label", `${this.title}, ${this.when.textContent}: ${told}. Use the left and right arrow keys to select a sample.`);
   }
 
   point(x) {

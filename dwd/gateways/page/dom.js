@@ -1,8 +1,8 @@
-// Making and changing elements. Text is set as text and never as markup, so it does not matter what anything is called.
+// DOM helpers. Text is always set as text and never parsed as markup, so arbitrary names are safe to display.
 
 export const byId = (id) => document.getElementById(id);
 
-/** An element; of attributes, `text` is its text and `class` its classes. */
+/** Create an HTML element. The `text` attribute sets its text content. */
 export function make(tag, attributes = {}, ...children) {
   const made = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
@@ -13,7 +13,7 @@ export function make(tag, attributes = {}, ...children) {
   return made;
 }
 
-/** The same of a drawing. */
+/** Create an SVG element. */
 export function draw(tag, attributes = {}, ...children) {
   const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
   for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
@@ -21,12 +21,12 @@ export function draw(tag, attributes = {}, ...children) {
   return made;
 }
 
-/** Set a text, if it is another: what did not change is not read out again. */
+/** Set an element's text only if it changed, so that screen readers do not announce it again. */
 export function say(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** The same of a text in which `backticks` enclose what is typed. */
+/** Like say(), but render text in `backticks` as code. */
 export function sayWithCode(element, text) {
   if (element.textContent === text.replaceAll("`", "")) return;
   const parts = text.split("`").map((part, index) => (index % 2 ? make("code", { text: part }) : part));
@@ -37,7 +37,7 @@ export function mark(element, name, value) {
   if (element.getAttribute(name) !== String(value)) element.setAttribute(name, value);
 }
 
-/** Have one child for each item, kept by key: what somebody opened or has the focus in stays. */
+/** Keep one child per item, reusing children by key so that focus and expanded state are preserved. */
 export function keep(parent, items, keyOf, create, change) {
   const there = new Map([...parent.children].map((child) => [child.dataset.key, child]));
   let before = null;
@@ -57,7 +57,7 @@ export function keep(parent, items, keyOf, create, change) {
   for (const child of there.values()) child.remove();
 }
 
-/** A table with a header; columns are [title, class of its cells]. `fill` makes the cells' contents. */
+/** Create or update a table. Each column is [title, cell class]; `fill` sets the contents of a row's cells. */
 export function table(place, label, columns, rows, keyOf, fill) {
   let found = place.querySelector("table");
   if (found === null) {

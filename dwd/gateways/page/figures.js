@@ -1,4 +1,4 @@
-// Numbers as people read them.
+// Human-readable number formatting.
 
 const BYTES = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 

@@ -1,10 +1,15 @@
-// What each part of the page says of an overview (dwd/wire/reports_overview.py).
+// Rendering of each dashboard section from an `OverviewReport`.
 
 import { byId, keep, make, mark, say, sayWithCode, table } from "./dom.js";
 import { bytes, count, duration, latency, many, perSecond, percent, rate, share, since } from "./figures.js";
 
-const EVIDENCE_OPEN = 5; // lines that are there without a click
-const STATES = { ok: "Healthy", warning: "Needs attention", error: "Broken" };
+const EVIDENCE_OPEN = 5; // evidence lists up to this length start expanded
+const STATES = { ok: "Healthy", warning: "Warning", error: "Error" };
+
+// Display labels for state values in the report. A value without an entry is shown as is.
+const REPAIR_LABELS = { whole: "Idle", healing: "Repairing", waiting: "Waiting" };
+const BRICK_LABELS = { suspected: "suspect", "other-volume": "wrong volume" };
+const REGION_LABELS = { away: "unreachable" };
 
 // ---- health ----
 
@@ -21,7 +26,7 @@ function makeCode() {
     "li",
     { class: "code" },
     make("p", { class: "what" }, make("span", { class: "badge" }), make("strong"), make("span", { class: "faint age" })),
-    make("p", { class: "do" }, make("span", { class: "faint", text: "What to do: " }), make("span", { class: "remedy" })),
+    make("p", { class: "do" }, make("span", { class: "faint", text: "Suggested action: " }), make("span", { class: "remedy" })),
     make("details", { hidden: "" }, make("summary"), make("ul", { class: "evidence" })),
     make("p", { class: "faint mono name" }),
   );
@@ -38,7 +43,7 @@ function changeCode(item, code, overview) {
   say(item.querySelector(".name"), code.code);
   const found = overview.findings.filter((finding) => finding.code === code.code);
   const details = item.querySelector("details");
-  if (details.hidden && found.length <= EVIDENCE_OPEN) details.open = true; // from then on it is the reader's
+  if (details.hidden && found.length <= EVIDENCE_OPEN) details.open = true; // only once; then the user controls it
   details.hidden = found.length === 0;
   say(item.querySelector("summary"), `Evidence (${found.length})`);
   keep(
@@ -58,10 +63,10 @@ function tiles(overview) {
   const used = share(space.used, space.total);
   return [
     {
-      title: "Room",
+      title: "Space used",
       figure: percent(used),
       bar: used,
-      lines: [`${bytes(space.used)} of ${bytes(space.total)} used`, full(forecast)],
+      lines: [`${bytes(space.used)} of ${bytes(space.total)}`, full(forecast)],
     },
     {
       title: "Protection",
@@ -69,14 +74,14 @@ function tiles(overview) {
       state: protectionState(overview),
       lines: [
         overview.protection_now === overview.protection
-          ? `new data may lose ${many(overview.margin, "brick")}`
-          : `wanted: ${overview.protection}`,
+          ? `new data tolerates ${many(overview.margin, "brick failure")}`
+          : `fallback mode; target is ${overview.protection}`,
         margins(overview),
       ],
     },
     {
       title: "Repair",
-      figure: repair === null ? "–" : { whole: "Whole", healing: "Healing", waiting: "Waiting" }[repair.healing.state],
+      figure: repair === null ? "–" : REPAIR_LABELS[repair.healing.state],
       state: repair === null || repair.healing.state === "whole" ? "ok" : "warning",
       lines: repair === null ? [elsewhere(overview)] : healing(repair.healing),
     },
@@ -89,8 +94,8 @@ function tiles(overview) {
       title: "Requests",
       figure: perSecond(last("operations") ?? 0),
       lines: [
-        last("median") === null ? "none now" : `half take less than ${latency(last("median"))}`,
-        last("failed") ? `${perSecond(last("failed"))} fail` : "none fails",
+        last("median") === null ? "no recent requests" : `median latency ${latency(last("median"))}`,
+        last("failed") ? `${perSecond(last("failed"))} failed` : "no failures",
       ],
     },
   ];
@@ -98,16 +103,16 @@ function tiles(overview) {
 
 function full(forecast) {
   if (forecast.full_in !== null) return `full in ${duration(forecast.full_in)}, at ${rate(forecast.growth)}`;
-  if (forecast.over < 300) return "a forecast comes after 5 min";
-  return "it does not fill up";
+  if (forecast.over < 300) return "forecast available after 5 min";
+  return "not projected to fill up";
 }
 
 function elsewhere(overview) {
   const leader = overview.nodes.find((node) => node.id === overview.leader);
-  return leader ? `node ${leader.name} leads, and knows` : "no node leads";
+  return leader ? `see the leader, node ${leader.name}` : "no leader";
 }
 
-// With bricks to spare, what is written has its protection while what was written has not.
+// With spare bricks, new writes can be fully protected while existing data is degraded, so check both.
 function protectionState({ repair, bricks, protection, protection_now: now }) {
   if (repair?.healing.lost) return "error";
   const degraded = repair === null ? bricks.some((brick) => brick.state !== "online") : repair.healing.degraded;
@@ -115,21 +120,21 @@ function protectionState({ repair, bricks, protection, protection_now: now }) {
 }
 
 function margins(overview) {
-  if (overview.repair === null) return `of stored data: ${elsewhere(overview)}`;
+  if (overview.repair === null) return `stored data: ${elsewhere(overview)}`;
   const { lost, zero_margin: none } = overview.repair.healing;
-  if (lost) return `${many(lost, "segment")} cannot be read`;
-  if (none) return `${many(none, "segment")} at the edge`;
+  if (lost) return `${many(lost, "segment")} unreadable`;
+  if (none) return `${many(none, "segment")} with no redundancy left`;
   const worst = Object.keys(overview.repair.by_margin).map(Number).sort((a, b) => a - b)[0];
-  return worst === undefined ? "no segment lacks a shard" : `the worst segment may lose ${worst} more`;
+  return worst === undefined ? "no degraded segments" : `worst segment tolerates ${many(worst, "more failure")}`;
 }
 
 function healing(now) {
-  if (now.state === "whole") return ["nothing is to be mended"];
+  if (now.state === "whole") return ["nothing to repair"];
   const lines = [];
   if (now.degraded) lines.push(`${many(now.degraded, "segment")} degraded`);
   if (now.damaged) lines.push(`${many(now.damaged, "segment")} damaged`);
-  if (now.waiting) lines.push(`${many(now.waiting, "shard")} wait for a brick`);
-  const left = now.bytes_left ? `${bytes(now.bytes_left)} left` : now.state === "waiting" ? "it waits for bricks" : "looking";
+  if (now.waiting) lines.push(`${many(now.waiting, "shard")} waiting for a brick`);
+  const left = now.bytes_left ? `${bytes(now.bytes_left)} left` : now.state === "waiting" ? "waiting for bricks or space" : "scanning";
   lines.push(now.seconds_left === null ? left : `${left}, ${duration(now.seconds_left)}`);
   return lines;
 }
@@ -185,33 +190,33 @@ const LEVELS = { online: "ok", suspected: "warning" };
 export function showBricks(overview) {
   const place = byId("bricks");
   const unseen = overview.bricks_total - overview.bricks.length;
-  say(byId("bricks-title"), `Bricks (${count(overview.bricks_total)})${unseen ? `, the worst ${overview.bricks.length} shown` : ""}`);
-  const columns = [["Brick", "number"], ["Where", "wide"], ["State", ""], ["Standing", ""], ["Used", "room"]];
+  say(byId("bricks-title"), `Bricks (${count(overview.bricks_total)})${unseen ? `, showing the ${overview.bricks.length} least healthy` : ""}`);
+  const columns = [["Brick", "number"], ["Path", "wide"], ["Health", ""], ["Admin state", ""], ["Space used", "room"]];
   table(place, "Bricks", columns, overview.bricks, (brick) => brick.id, (cells, brick) => {
     say(cells[0], brick.id);
     if (cells[1].firstElementChild === null) cells[1].append(make("span", { class: "path" }), make("span", { class: "why" }));
     say(cells[1].children[0], brick.path);
     say(cells[1].children[1], brick.evidence);
-    chip(cells[2], brick.state, LEVELS[brick.state] ?? "error");
+    chip(cells[2], BRICK_LABELS[brick.state] ?? brick.state, LEVELS[brick.state] ?? "error");
     chip(cells[3], brick.standing, brick.standing === "active" ? "quiet" : "warning");
     gauge(cells[4]);
     const used = brick.total - brick.free;
     fill(cells[4].children[0], share(used, brick.total));
-    say(cells[4].children[1], brick.total ? `${bytes(used)} of ${bytes(brick.total)}` : "not known");
+    say(cells[4].children[1], brick.total ? `${bytes(used)} of ${bytes(brick.total)}` : "unknown");
   });
 }
 
 export function showNodes(overview) {
   byId("nodes-panel").hidden = overview.nodes.length === 0;
   if (overview.nodes.length === 0) return;
-  const columns = [["Node", ""], ["Address", "wide mono"], ["Part", ""], ["Link", ""], ["Standing", ""], ["Lag", "number"], ["Bricks", "number"]];
+  const columns = [["Node", ""], ["Address", "wide mono"], ["Role", ""], ["Connection", ""], ["Admin state", ""], ["Lag (entries)", "number"], ["Bricks", "number"]];
   table(byId("nodes"), "Nodes", columns, overview.nodes, (node) => node.id, (cells, node) => {
     const here = node.id === overview.node;
-    say(cells[0], here ? `${node.name} (this one)` : node.name);
+    say(cells[0], here ? `${node.name} (this node)` : node.name);
     say(cells[1], node.address);
     say(cells[2], node.role);
     const heard = here || node.connected;
-    chip(cells[3], here ? "here" : heard ? "heard" : "silent", heard ? "ok" : "error");
+    chip(cells[3], here ? "local" : heard ? "connected" : "unreachable", heard ? "ok" : "error");
     chip(cells[4], node.standing, node.standing === "active" ? "quiet" : "warning");
     say(cells[5], node.lag === null ? "–" : count(node.lag));
     say(cells[6], node.bricks);
@@ -221,11 +226,11 @@ export function showNodes(overview) {
 export function showRegions(overview) {
   byId("regions-panel").hidden = overview.regions.length === 0;
   if (overview.regions.length === 0) return;
-  const columns = [["Region", "wide"], ["State", ""], ["Not crossed yet", "number"], ["Data", "number"], ["Changes", "number"]];
+  const columns = [["Region", "wide"], ["State", ""], ["Replication lag", "number"], ["Pending data", "number"], ["Pending changes", "number"]];
   const kinds = { active: "ok", away: "error", syncing: "warning", paused: "quiet" };
   table(byId("regions"), "Regions", columns, overview.regions, (region) => region.id, (cells, region) => {
-    say(cells[0], region.here ? `${region.name} (this one)` : region.name);
-    chip(cells[1], region.here ? "here" : region.state, kinds[region.state] || "quiet");
+    say(cells[0], region.here ? `${region.name} (this region)` : region.name);
+    chip(cells[1], region.here ? "local" : (REGION_LABELS[region.state] ?? region.state), kinds[region.state] || "quiet");
     say(cells[2], region.lag_seconds ? duration(region.lag_seconds) : "–");
     say(cells[3], bytes(region.lag_bytes));
     say(cells[4], count(region.lag_commands));
@@ -234,22 +239,22 @@ export function showRegions(overview) {
 
 export function showMounts(overview) {
   const place = byId("mounts");
-  if (overview.mounts.length === 0) return none(place, "There are none.");
-  const columns = [["Where", "wide"], ["Process", "number"], ["Caching", ""]];
+  if (overview.mounts.length === 0) return none(place, "No active mounts.");
+  const columns = [["Mount point", "wide"], ["PID", "number"], ["Caching", ""]];
   table(place, "Mounts", columns, overview.mounts, (mount) => mount.session, (cells, mount) => {
     say(cells[0], mount.label);
     say(cells[1], mount.pid);
-    say(cells[2], mount.exclusive ? "alone, so everything" : "shared");
+    say(cells[2], mount.exclusive ? "exclusive" : "shared");
   });
 }
 
-// ---- repair and scrub ----
+// ---- maintenance ----
 
 export function showWork(overview) {
   const place = byId("work");
-  if (overview.repair === null) return none(place, `Here it is not known: ${elsewhere(overview)}.`);
+  if (overview.repair === null) return none(place, `Not available on this node: ${elsewhere(overview)}.`);
   const rows = work(overview);
-  table(place, "Repair and scrub", [["What", ""], ["How far", "room"], ["Left", ""], ["Note", "wide"]], rows, (row) => row.key, (cells, row) => {
+  table(place, "Maintenance", [["Task", ""], ["Progress", "room"], ["Remaining", ""], ["Details", "wide"]], rows, (row) => row.key, (cells, row) => {
     say(cells[0], row.what);
     gauge(cells[1]);
     cells[1].firstElementChild.hidden = row.done === null;
@@ -267,17 +272,17 @@ function work(overview) {
   const rows = [
     {
       key: "healing",
-      what: `Healing: ${mend.state}`,
+      what: `Repair: ${mend.state === "healing" ? "running" : REPAIR_LABELS[mend.state].toLowerCase()}`,
       done: null,
-      left: mend.bytes_left ? bytes(mend.bytes_left) : "nothing",
-      note: mend.problem || (mend.at_fallback ? `${many(mend.at_fallback, "segment")} at a weaker mode` : ""),
+      left: mend.bytes_left ? bytes(mend.bytes_left) : "–",
+      note: mend.problem || (mend.at_fallback ? `${many(mend.at_fallback, "segment")} below target protection` : ""),
     },
     scrubbing(scrub, overview.time),
   ];
   for (const one of draining) {
-    rows.push({ key: `drain ${one.brick}`, what: `Emptying brick ${one.brick}`, done: null, left: bytes(one.bytes_left), note: "" });
+    rows.push({ key: `drain ${one.brick}`, what: `Draining brick ${one.brick}`, done: null, left: bytes(one.bytes_left), note: "" });
   }
-  if (balancing) rows.push({ key: "balance", what: "Balancing", done: null, left: bytes(balancing), note: "" });
+  if (balancing) rows.push({ key: "balance", what: "Rebalancing", done: null, left: bytes(balancing), note: "" });
   for (const one of overview.conversions) {
     rows.push({
       key: `convert ${one.path}`,
@@ -292,14 +297,14 @@ function work(overview) {
 
 function scrubbing(scrub, now) {
   const total = scrub.bytes_read + scrub.bytes_left;
-  const ended = scrub.finished ? `the last ended ${since(now, scrub.finished)} ago` : "none has ended yet";
-  const late = scrub.margin < 0 ? `late by ${duration(-scrub.margin)}` : "in time";
+  const ended = scrub.finished ? `last completed ${since(now, scrub.finished)} ago` : "never completed";
+  const late = scrub.margin < 0 ? `${duration(-scrub.margin)} behind schedule` : "on schedule";
   const damaged = scrub.damaged ? `, ${many(scrub.damaged, "damaged shard")} found` : "";
   return {
     key: "scrub",
-    what: scrub.running ? "Scrub: running" : "Scrub: waiting",
+    what: scrub.running ? "Scrub: running" : "Scrub: idle",
     done: scrub.running && total ? share(scrub.bytes_read, total) : null,
-    left: scrub.running ? bytes(scrub.bytes_left) : "nothing",
+    left: scrub.running ? bytes(scrub.bytes_left) : "–",
     note: `${scrub.running ? late : ended}${damaged}`,
   };
 }
