@@ -1,5 +1,5 @@
-"""The edges: each turns what comes in into a request, has it done, and turns the outcome into an answer.
+"""Protocol servers: each decodes incoming requests, calls a handler and encodes the reply.
 
-Rules: a gateway knows no service and no adapter; dwd.app hands it handlers, listeners and a clock.
-A Refusal or Fault becomes an answer here; any other exception is a bug and goes on up.
+A gateway does not construct services or adapters; dwd.app passes it handlers, listeners and a clock. A Refusal or Fault
+becomes an error reply here. Any other exception is a bug and propagates.
 """

@@ -1,10 +1,12 @@
-"""The admin socket: who may call is what the kernel says of the peer; what can be called is the registry.
+"""The admin socket server, which authorizes callers by their Unix peer credentials.
 
-Rules: calls of one connection are served one after the other. Everything is bounded: connections,
-the size of a call, the time a caller takes to send one or to read an answer; at a bound the
-connection ends. Those who may only observe have places apart, so that no crowd of them keeps out who may do more.
-A stream that is not ours ends its connection, never the daemon. What is stuck because the cluster
-decides nothing is answered with the reason: a change goes on all the same, for it may be in somebody's log.
+Calls on one connection are served sequentially. The number of connections, the size of a call and the time to send a
+call or read a reply are all limited; exceeding a limit closes the connection. Read-only callers have their own
+connection slots, so they cannot lock out privileged callers. A malformed stream closes its connection and never stops
+the daemon.
+
+A call that is blocked because the cluster cannot commit fails with the reason. A change keeps running in the background
+after that, because it may already be in some node's log.
 """
 
 import secrets
@@ -46,12 +48,12 @@ from dwd.wire.verb import AnyVerb, AuditClass, Permission, Request, Verb
 from dwd.wire.verbs import VERBS
 
 _REQUEST_ID_BYTES: Final = 6
-IDLE_S_MAX: Final = 60.0  # drop the connection; from one answer to the end of the next call's frame
-SEND_S_MAX: Final = 10.0  # drop the connection; a caller that does not read
-PROGRESS_S: Final = 0.2  # what is shown in between is dropped
-LEFT_MAX: Final = 64  # cancel; changes that go on though their callers were told why they wait in vain
-HEARTBEAT_S: Final = 5.0  # the last progress is sent again: the caller knows that we live
-OBSERVERS_MAX: Final = 64  # connections of those who may only observe; CONNECTIONS_MAX is for the others
+IDLE_S_MAX: Final = 60.0  # from one reply to the end of the next call's frame; then drop the connection
+SEND_S_MAX: Final = 10.0  # drop the connection of a caller that does not read
+PROGRESS_S: Final = 0.2  # minimum interval between progress updates; those in between are dropped
+LEFT_MAX: Final = 64  # changes still running after their callers got an error; further ones are cancelled
+HEARTBEAT_S: Final = 5.0  # resend the last progress as a keepalive
+OBSERVERS_MAX: Final = 64  # connections of read-only callers; CONNECTIONS_MAX applies to the others
 _ROOT_UID: Final = 0
 
 ShowProgress: TypeAlias = Callable[[Progress], None]
@@ -61,7 +63,7 @@ ReportT = TypeVar("ReportT", bound=Report)
 
 @attrs.frozen
 class Served:
-    """A verb and what does it. Made by serve_verb, which keeps the types together."""
+    """An admin command bound to its handler. Created by serve_verb(), which checks that the types match."""
 
     verb: AnyVerb
     perform: Callable[[msgspec.Raw, ShowProgress], Awaitable[Report]]
@@ -70,7 +72,10 @@ class Served:
 def serve_verb(
     verb: Verb[RequestT, ReportT], handler: Callable[[RequestT, ShowProgress], Awaitable[ReportT]]
 ) -> Served:
-    """Bind a verb to its handler, which may raise a Refusal or Fault, and gives its progress to its second argument."""
+    """Bind an admin command to its handler.
+
+    The handler may raise a Refusal or Fault. It reports progress by calling its second argument.
+    """
 
     async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
         return await handler(decode_arguments(verb, arguments), show)
@@ -80,7 +85,7 @@ def serve_verb(
 
 @attrs.define(eq=False)
 class _Latest:
-    """The newest progress of a call. What nobody took yet is replaced."""
+    """The most recent progress of a call. A new update replaces one that has not been sent yet."""
 
     _progress: Progress = attrs.field(factory=lambda: Progress(0, 0, "", ""))
     _news: trio.Event = attrs.field(factory=trio.Event)
@@ -98,7 +103,7 @@ class _Latest:
         self._news.set()
 
     async def next(self) -> Progress | None:
-        """Wait for news, or for as long as silence may last; None: the call has ended."""
+        """Wait for a progress update or the heartbeat interval. Return None once the call has ended."""
         with trio.move_on_after(PROGRESS_S):
             await self._ended.wait()
         with trio.move_on_after(HEARTBEAT_S):
@@ -111,21 +116,21 @@ class _Latest:
 
 @attrs.define(eq=False)
 class _Caller:
-    """One connection: its stream cut into frames, and who is behind it."""
+    """One admin connection: its framed stream and the peer's credentials."""
 
     peer: Peer
     permission: Permission
-    changes: trio.Nursery  # where a change goes on that its caller does not wait for any more
+    changes: trio.Nursery  # runs changes, which may outlive the call that started them
     place: Place
     _stream: trio.SocketStream
     _reader: FrameReader = attrs.field(factory=lambda: FrameReader(body_max=CALL_BYTES_MAX, payload_max=0))
     _waiting: list[Frame] = attrs.field(factory=list)
 
     async def receive(self) -> Frame | None:
-        """The next call's frame; None when there will be none.
+        """Return the next call's frame, or None if the connection is closed or idle for too long.
 
         Raises:
-            BadRequest: what came is not a frame of ours.
+            BadRequest: the data received is not a valid frame.
         """
         with trio.move_on_after(IDLE_S_MAX):
             while not self._waiting:
@@ -141,10 +146,12 @@ class _Caller:
         return None
 
     async def send(self, correlation: int, answer: Answer) -> bool:
-        """Send an answer; False when the caller is gone or does not read."""
+        """Send a reply. Return False if the caller has disconnected or does not read it."""
         body = encode_answer(answer)
         if len(body) > ANSWER_BYTES_MAX:
-            error = ReplyTooLarge(f"the answer has {len(body)} bytes; a frame holds {ANSWER_BYTES_MAX}")
+            error = ReplyTooLarge(
+                f"the reply is {len(body)} bytes, which exceeds the frame limit of {ANSWER_BYTES_MAX}"
+            )
             body = encode_answer(failed(error))
         try:
             with trio.fail_after(SEND_S_MAX):
@@ -154,7 +161,7 @@ class _Caller:
         return True
 
     async def wait_hung_up(self) -> bool:
-        """Whether the caller hung up; False as soon as it sends more instead: then we cannot see it."""
+        """Return True when the caller disconnects, or False once it sends more data, which hides a disconnect."""
         if self._waiting:
             return False
         try:
@@ -164,7 +171,7 @@ class _Caller:
 
 
 class AdminGateway:
-    """Serves the verbs that it was given."""
+    """The server for a given set of admin commands."""
 
     def __init__(
         self,
@@ -195,19 +202,19 @@ class AdminGateway:
                     async with stream:
                         await self._serve_caller(_Caller(peer, self._permission(peer), changes, place, stream))
                 except BadRequest:
-                    return  # not a frame of ours: nobody is there who would read an answer
+                    return  # not our protocol, so the peer could not read a reply
 
             await attend(listener, serve, lambda stream: self._places[self._permission(self._peer_of(stream))])
 
     def _permission(self, peer: Peer) -> Permission:
-        """What a user may: the mode of the socket decides who gets as far as here."""
+        """Return the peer's permission. The socket's file mode decides which users can connect at all."""
         return Permission.OWN if peer.uid in {_ROOT_UID, self._owner_uid} else Permission.OBSERVE
 
     async def _serve_caller(self, caller: _Caller) -> None:
         while (frame := await caller.receive()) is not None and caller.place.hold():
             try:
                 call = decode_call(frame.body)
-            except BadRequest as error:  # a client of another version: it gets to know, and that is all
+            except BadRequest as error:  # a client of another version: report the error, then disconnect
                 await caller.send(frame.correlation, failed(error))
                 return
             if not await self._answer(caller, frame.correlation, call):
@@ -215,9 +222,9 @@ class AdminGateway:
             caller.place.rest()
 
     async def _answer(self, caller: _Caller, correlation: int, call: Call) -> bool:
-        """Do a call and answer it; False when the connection is over."""
+        """Execute a call and send its reply. Return False if the connection should be closed."""
         REQUEST_ID.set(secrets.token_hex(_REQUEST_ID_BYTES))
-        outcome = "interrupted"  # by the end of the daemon, if nothing else is known in the end
+        outcome = "interrupted"  # recorded if the daemon stops before the call ends
         served = self._served.get(call.verb)
         try:
             answer = await self._perform(caller, correlation, call, served)
@@ -229,16 +236,16 @@ class AdminGateway:
 
     def _record(self, peer: Peer, call: Call, served: Served | None, outcome: str) -> AuditRecord:
         known = VERBS.get(call.verb) if served is None else served.verb
-        name = "unknown" if known is None else known.name  # the caller's own words have no place in a log
+        name = "unknown" if known is None else known.name  # never log text supplied by the caller
         audit_class = VERBS["status"].audit if known is None else known.audit
         return AuditRecord(self._wall_clock_ns(), peer.uid, peer.pid, name, audit_class, outcome)
 
     async def _perform(
         self, caller: _Caller, correlation: int, call: Call, served: Served | None
     ) -> Result | Failed | None:
-        """The answer, or None when the caller hung up."""
+        """Execute a call and return its reply, or None if the caller disconnected."""
         if served is None:
-            return failed(UnknownVerb(f"this daemon has no verb {call.verb!r}"))
+            return failed(UnknownVerb(f"this daemon does not support the command {call.verb!r}"))
         if caller.permission < served.verb.permission:
             return failed(_not_permitted(served.verb, caller))
         if served.verb.streams:
@@ -248,14 +255,14 @@ class AdminGateway:
         return await self._patiently(served, call.arguments, _Latest())
 
     async def _patiently(self, served: Served, arguments: msgspec.Raw, latest: _Latest) -> Result | Failed:
-        """Do a call that may be cancelled when waiting for it is in vain."""
+        """Execute a call, cancelling it if the cluster cannot make progress."""
         try:
             return await self._patience.perform(lambda: _outcome_of(served, arguments, latest.show), latest.shown)
         except Unreachable as failure:
             return failed(_in_vain(served.verb, str(failure)))
 
     async def _change(self, caller: _Caller, call: Call, served: Served) -> Result | Failed:
-        """Do a call that goes on when nobody waits for it any more; what comes of it then is audited, too."""
+        """Execute a change that keeps running if the wait is abandoned. Its late outcome is audited too."""
         done, scope = trio.Event(), trio.CancelScope()
         outcomes: list[Result | Failed] = []
         why = ""
@@ -281,7 +288,7 @@ class AdminGateway:
     async def _stream(
         self, caller: _Caller, correlation: int, served: Served, arguments: msgspec.Raw
     ) -> Result | Failed | None:
-        """Do a long call: its progress goes out, and it is cancelled when its caller hangs up."""
+        """Execute a long-running call, streaming its progress. Cancel it if the caller disconnects."""
         latest = _Latest()
         answer: Result | Failed | None = None
         async with trio.open_nursery() as nursery:
@@ -299,7 +306,7 @@ class AdminGateway:
                 sending.start_soon(send_progress)
                 nursery.start_soon(watch)
                 answer = await self._patiently(served, arguments, latest)
-                latest.end()  # the sender is not cancelled: that would leave half a frame on the wire
+                latest.end()  # cancelling the sender instead could leave a partial frame on the wire
             nursery.cancel_scope.cancel()
         return answer
 
@@ -314,8 +321,8 @@ async def _outcome_of(served: Served, arguments: msgspec.Raw, show: ShowProgress
 
 
 def _in_vain(verb: AnyVerb, why: str) -> Unreachable:
-    may_be = "" if verb.audit in {AuditClass.NONE, AuditClass.READ} else "; what was begun may still happen after that"
-    return Unreachable(f"{verb.name} waits in vain: {why}{may_be}")
+    may_be = "" if verb.audit in {AuditClass.NONE, AuditClass.READ} else "; the change may still take effect later"
+    return Unreachable(f"{verb.name} cannot complete: {why}{may_be}")
 
 
 def _outcome(answer: Result | Failed | None) -> str:
@@ -326,5 +333,6 @@ def _outcome(answer: Result | Failed | None) -> str:
 
 def _not_permitted(verb: AnyVerb, caller: _Caller) -> NotPermitted:
     return NotPermitted(
-        f"user {caller.peer.uid} may {caller.permission.name.lower()}; {verb.name} takes {verb.permission.name.lower()}"
+        f"user {caller.peer.uid} has permission '{caller.permission.name.lower()}'; {verb.name} requires "
+        f"'{verb.permission.name.lower()}'"
     )

@@ -1,8 +1,8 @@
-"""The arguments of the command line: a parser made from the verb registry, and requests made from what it found.
+"""Command-line parsing: builds the parser from the admin command registry, and requests from its results.
 
-Rules: a request's fields are its arguments (dwd.wire.parameters), and its defaults are theirs. No
-verb is known here by name. One that may destroy something has --yes, which is for whoever asks first.
-What cannot be understood raises Usage and never ends the process.
+A request's fields define the command's arguments and their defaults (dwd.wire.parameters). No command is special-cased
+here. A destructive command gets --yes, which skips the confirmation prompt. Invalid arguments raise Usage and never
+exit the process.
 """
 
 import argparse
@@ -15,28 +15,28 @@ from dwd.model.errors import Refusal
 from dwd.wire.parameters import Parameter, parameters
 from dwd.wire.verb import AnyVerb, AuditClass, PathKind, Request
 
-_FIELD: Final = "field_"  # before a request's field among the parsed arguments: none can hide an option of ours
+_FIELD: Final = "field_"  # prefix of request fields in the parsed arguments, so they cannot shadow common options
 
 
 class Usage(Refusal):
-    """The command line cannot be understood."""
+    """The command line is invalid."""
 
     code = "usage"
 
 
 class NotConfirmed(Refusal):
-    """Somebody has to say yes to it first."""
+    """The operation requires confirmation."""
 
     code = "not-confirmed"
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser that raises instead of ending the process, and guesses no option from its beginning."""
+    """An argument parser that raises Usage instead of exiting and does not accept abbreviated options."""
 
     def __init__(
         self, prog: str | None = None, *, description: str | None = None, epilog: str | None = None, **_: object
     ) -> None:
-        """From Python 3.14 on a parser hands more down to those of its commands, which is as by default."""
+        """Ignore the extra keyword arguments that Python 3.14 and later pass on to subparsers."""
         super().__init__(
             prog,
             description=description,
@@ -46,7 +46,7 @@ class Parser(argparse.ArgumentParser):
         )
 
     def error(self, message: str) -> NoReturn:
-        """Refuse.
+        """Reject the command line.
 
         Raises:
             Usage: always.
@@ -54,11 +54,14 @@ class Parser(argparse.ArgumentParser):
         raise Usage(f"{message} ({' '.join(self.format_usage().split())})")
 
 
-Commands: TypeAlias = "argparse._SubParsersAction[Parser]"  # noqa: SLF001 - what add_subparsers gives has no other name
+Commands: TypeAlias = "argparse._SubParsersAction[Parser]"  # noqa: SLF001 - argparse has no public name for this type
 
 
 def add_verbs(commands: Commands, verbs: Mapping[str, AnyVerb]) -> None:
-    """Add every verb, below the words before its last; these may be a verb, too, and then stand before it."""
+    """Add a nested subparser for each admin command.
+
+    A command whose name is a prefix of another's, such as `health`, must come first in `verbs`.
+    """
     parsers: dict[tuple[str, ...], Parser] = {}
     groups: dict[tuple[str, ...], Commands] = {(): commands}
     for verb in verbs.values():
@@ -72,19 +75,21 @@ def add_verbs(commands: Commands, verbs: Mapping[str, AnyVerb]) -> None:
 
 
 def _members(group: tuple[str, ...], verbs: Mapping[str, AnyVerb]) -> str:
-    """The words that may follow."""
+    """Return the subcommands of a command group, as help text."""
     depth = len(group)
     following = (verb.words[depth] for verb in verbs.values() if verb.words[:depth] == group != verb.words)
     return " | ".join(dict.fromkeys(following))
 
 
 def add_common(parser: Parser, *, keeps: bool = False) -> None:
-    """Add what every command has; `keeps`: what was typed before this command stays, if it is not said again."""
-    parser.add_argument("--data", metavar="DIR", help="the data folder", default=argparse.SUPPRESS if keeps else None)
+    """Add the options common to all commands. With `keeps`, values given to the parent command are retained."""
+    parser.add_argument(
+        "--data", metavar="DIR", help="the data directory", default=argparse.SUPPRESS if keeps else None
+    )
     parser.add_argument(
         "--json",
         action="store_true",
-        help="one JSON object on stdout",
+        help="print the result as one JSON object on stdout",
         default=argparse.SUPPRESS if keeps else False,
     )
 
@@ -94,14 +99,14 @@ def _add_verb(commands: Commands, word: str, verb: AnyVerb, *, keeps: bool = Fal
     parser.set_defaults(verb=verb.name)
     add_common(parser, keeps=keeps)
     if verb.audit is AuditClass.DESTRUCTIVE:
-        parser.add_argument("--yes", action="store_true", help="do not ask whether it is meant")
+        parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     for parameter in parameters(verb.request):
         _add_parameter(parser, parameter)
     return parser
 
 
 def _add_parameter(parser: Parser, parameter: Parameter) -> None:
-    """Absent arguments stay absent: the request's own default counts."""
+    """Add one argument. If it is omitted it stays unset, so that the request's own default applies."""
     dest = _FIELD + parameter.name
     choices = parameter.choices or None
     if parameter.positional:
@@ -111,7 +116,7 @@ def _add_parameter(parser: Parser, parameter: Parameter) -> None:
             metavar=parameter.name.upper(),
             help=parameter.summary,
             type=parameter.kind,
-            choices=choices if parameter.required else None,  # argparse would check what stands for an absent one, too
+            choices=choices if parameter.required else None,  # argparse would also validate the default
             nargs=nargs[parameter.required, parameter.many],
             default=argparse.SUPPRESS,
         )
@@ -136,10 +141,10 @@ def _add_parameter(parser: Parser, parameter: Parameter) -> None:
 def request_of(
     verb: AnyVerb, parsed: argparse.Namespace, complete: Callable[[PathKind, str], str] | None = None
 ) -> Request:
-    """The request that was typed; `complete` makes of a typed path what the daemon is to read.
+    """Build the request from parsed arguments. `complete` converts a typed path to the form the daemon expects.
 
     Raises:
-        Usage: a value is out of its range.
+        Usage: a value is out of range.
     """
     fields = {name.removeprefix(_FIELD): value for name, value in vars(parsed).items() if name.startswith(_FIELD)}
     if complete is not None:
@@ -147,5 +152,5 @@ def request_of(
         fields |= {name: complete(kind, fields[name]) for name, kind in kinds.items()}
     try:
         return msgspec.convert(fields, verb.request)
-    except (msgspec.ValidationError, UnicodeEncodeError) as error:  # a shell passes bytes on that are no UTF-8
+    except (msgspec.ValidationError, UnicodeEncodeError) as error:  # a shell can pass bytes that are not UTF-8
         raise Usage(f"{verb.name}: {error}") from error

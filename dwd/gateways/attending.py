@@ -1,4 +1,4 @@
-"""Serve each who connects in a task of its own, and no more at a time than there are places."""
+"""The accept loop: serves each connection in its own task, up to the number of connection slots."""
 
 import errno
 from collections.abc import Awaitable, Callable
@@ -8,15 +8,15 @@ import trio
 
 from dwd.gateways.places import Place, Places
 
-_PAUSE_S: Final = 0.1  # when no more can be opened
+_PAUSE_S: Final = 0.1  # pause after running out of file descriptors or memory
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 
 
 class Accepting(Protocol):
-    """Where connections come in, each once."""
+    """A source of incoming connections."""
 
     async def accept(self) -> trio.SocketStream:
-        """The next one."""
+        """Wait for and return the next connection."""
 
 
 async def attend(
@@ -24,7 +24,7 @@ async def attend(
     serve: Callable[[trio.SocketStream, Place], Awaitable[None]],
     places_for: Callable[[trio.SocketStream], Places],
 ) -> None:
-    """Until cancelled. `serve` closes its stream, and holds its place while it answers."""
+    """Accept connections until cancelled. `serve` must close its stream, and hold its slot while replying."""
 
     async def serve_one(stream: trio.SocketStream, place: Place, scope: trio.CancelScope) -> None:
         try:

@@ -1,8 +1,9 @@
-"""The bricks of this node, for the other nodes: one request at a time on each connection, performed in threads.
+"""The server that exposes this node's bricks to other nodes.
 
-Rules: a shard is stored only if it is what it says, header and every block. A disk that hangs costs its threads, so
-many of each brick, and the caller gets a fault in time. What a caller no longer waits for may still happen: the sweep
-of stray shards finds what nobody recorded.
+Each connection carries one request at a time, which runs in a worker thread. A shard is stored only after its header
+and every block have been verified. A hung disk blocks only its own brick's threads, and the caller gets a fault before
+it times out. A request that the caller has abandoned may still complete; the sweep for unreferenced shards finds what
+it leaves behind.
 """
 
 import errno
@@ -49,15 +50,15 @@ from dwd.wire.brick_messages import (
 from dwd.wire.failures import failed
 from dwd.wire.peer_messages import PeerDone
 
-_THREADS_MAX: Final = 16  # of one brick: the next request waits for one of these
-_ANSWER_S_MAX: Final = 12.0  # then the caller gets a fault, before it gives up by itself
+_THREADS_MAX: Final = 16  # per brick; further requests wait
+_ANSWER_S_MAX: Final = 12.0  # then return a fault, before the caller itself times out
 
 _T = TypeVar("_T")
 _Done: TypeAlias = WriteShard | VerifyShard | RemoveShard | SetAside | ProbeBrick  # answered by PeerDone
 
 
 class BrickServing:
-    """The bricks of this node. `find_brick`: never one of another node."""
+    """The request handler for local bricks. `find_brick` must never return another node's brick."""
 
     def __init__(self, volume: VolumeId, find_brick: Callable[[BrickId], Brick | None], tracing: Tracing) -> None:
         self._volume = volume
@@ -66,14 +67,14 @@ class BrickServing:
         self._threads: dict[BrickId, trio.CapacityLimiter] = {}
 
     async def serve(self, frames: PeerFrames) -> None:
-        """Serve a connection until it is over."""
+        """Serve a connection until it closes."""
         while received := await frames.receive():
             if len(received) > 1 or not await self._answer(frames, received[0]):
                 return
             await frames.stream.drained()
 
     async def _answer(self, frames: PeerFrames, frame: Frame) -> bool:
-        """Whether the connection may go on."""
+        """Handle one request. Return False if the connection should be closed."""
         try:
             request, context = decode_traced_brick_request(frame.body)
         except BadRequest:
@@ -98,17 +99,17 @@ class BrickServing:
     def _brick(self, request: BrickRequest) -> Brick:
         brick = self._find_brick(request.brick)
         if brick is None:
-            text = f"brick {request.brick} is not there now"
+            text = f"brick {request.brick} is not available"
             raise BrickFault(text) from OSError(errno.ENOENT, text)
         if request.uuid != brick.uuid:
-            raise VolumeMismatch(f"brick {request.brick} there is another: uuid {brick.uuid.hex()}")
+            raise VolumeMismatch(f"brick {request.brick} on that node has a different uuid: {brick.uuid.hex()}")
         return brick
 
     async def _in_thread(self, brick: Brick, work: Callable[[], _T]) -> _T:
         limiter = self._threads.setdefault(brick.id, trio.CapacityLimiter(_THREADS_MAX))
         with trio.move_on_after(_ANSWER_S_MAX):
             return await trio.to_thread.run_sync(work, limiter=limiter, abandon_on_cancel=True)
-        raise BrickFault(f"brick {brick.id} has not answered for {_ANSWER_S_MAX:.0f} s")
+        raise BrickFault(f"brick {brick.id} has not responded for {_ANSWER_S_MAX:.0f} s")
 
     async def _list(
         self, frames: PeerFrames, correlation: int, brick: Brick, names: Iterator[tuple[SegmentId, ShardIndex]]
@@ -123,7 +124,7 @@ class BrickServing:
             await frames.stream.drained()
 
     def _perform(self, brick: Brick, request: BrickRequest, image: memoryview) -> tuple[BrickReply, Buffer]:
-        """In a thread."""
+        """Execute a request. Runs in a worker thread."""
         match request:
             case ReadShard():
                 return _read(brick, request)
@@ -135,7 +136,7 @@ class BrickServing:
                 space = brick.space()
                 return RoomThere(space.total, space.free, space.device), b""
             case ListShards() | ListAside():
-                raise BadRequest("a list is not made at once")
+                raise BadRequest("a shard listing cannot be returned in a single reply")
             case _:
                 self._do(brick, request, image)
                 return PeerDone(), b""
@@ -155,13 +156,15 @@ class BrickServing:
                 brick.probe()
 
     def _check_image(self, request: WriteShard, image: memoryview) -> None:
-        """Raises CorruptShard, FormatTooNew: it is not the shard that it should be."""
+        """Verify a received shard against the request and its checksums. Raises CorruptShard, FormatTooNew."""
         header = decode_shard_header(bytes(image[:HEADER_BYTES]))
         if (header.volume, header.segment, header.index) != (self._volume, request.segment, request.index):
-            raise CorruptShard(f"what came is shard {header.segment:016x}.{header.index} of {header.volume.hex()}")
+            raise CorruptShard(
+                f"received the wrong shard: {header.segment:016x}.{header.index} of volume {header.volume.hex()}"
+            )
         body = image[HEADER_BYTES:]
         if len(body) != header.shard_length:
-            raise CorruptShard(f"what came has {len(body)} bytes instead of {header.shard_length}")
+            raise CorruptShard(f"the received shard has {len(body)} bytes, expected {header.shard_length}")
         verify_blocks(header.checksums, 0, body, header.shard_length)
 
 
@@ -178,14 +181,14 @@ def _some(names: Iterator[tuple[SegmentId, ShardIndex]]) -> tuple[tuple[SegmentI
 
 def _check_length(length: int) -> None:
     if not 0 <= length <= SEGMENT_BYTES_MAX:
-        raise BadRequest(f"{length} bytes of a shard are asked for; no shard has more than {SEGMENT_BYTES_MAX}")
+        raise BadRequest(f"invalid shard read length {length}; the maximum is {SEGMENT_BYTES_MAX} bytes")
 
 
 def _read(brick: Brick, request: ReadShard) -> tuple[BrickReply, Buffer]:
     _check_length(request.length)
     data = brick.read(request.segment, request.index, request.offset, request.length, wait=True)
     if data is None:
-        raise BrickFault(f"brick {brick.id} gave no answer")
+        raise BrickFault(f"brick {brick.id} returned no data")
     return ShardBytes(xxhash.xxh3_64_intdigest(data)), data
 
 
@@ -193,6 +196,6 @@ def _read_body(brick: Brick, request: ReadBody) -> tuple[BrickReply, Buffer]:
     _check_length(request.length)
     if not request.length:
         return ShardBytes(xxhash.xxh3_64_intdigest(b"")), b""
-    body = memoryview(mmap.mmap(-1, request.length))  # aligned: it may be read around the page cache
+    body = memoryview(mmap.mmap(-1, request.length))  # page-aligned for direct I/O
     brick.read_into(request.segment, request.index, body)
     return ShardBytes(xxhash.xxh3_64_intdigest(body)), body

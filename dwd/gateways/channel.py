@@ -1,8 +1,8 @@
-"""A stream socket with as little between it and its owner as trio allows.
+"""A low-overhead wrapper for a stream socket.
 
-trio's streams give way at every call, also when there was nothing to wait for; on a local socket that
-costs more than the transfer. Here receiving gives way once, and sending not at all while the socket
-takes it: what it does not take waits in a queue, and one task sends it as there is room.
+trio's streams yield to the scheduler on every call, even if they need not wait; on a local socket that costs more than
+the transfer. Here a receive yields once, and a send does not yield while the socket accepts data. Data that the socket
+does not accept is queued, and one task sends it when the socket becomes writable.
 """
 
 import socket
@@ -16,18 +16,18 @@ import trio
 from dwd.codec.memory import Buffer
 from dwd.model.units import MIB
 
-SEND_S_MAX: Final = 30.0  # hang up on a peer that does not read what it is sent
-_SEND_BUFFER_BYTES: Final = 4 * MIB  # asked for: with less, reader and writer of a stream wait for each other in turn
-_BUFFERS_MAX: Final = 512  # of one gathering write; IOV_MAX is 1,024
+SEND_S_MAX: Final = 30.0  # disconnect a peer that stops reading
+_SEND_BUFFER_BYTES: Final = 4 * MIB  # requested size; with less, a stream's reader and writer stall each other
+_BUFFERS_MAX: Final = 512  # per vectored write; IOV_MAX is 1,024
 
 
 class Channel:
-    """One connection. Its owner bounds what it puts: see `waiting_bytes`."""
+    """One connection. The owner must limit how much it queues; see `waiting_bytes`."""
 
     def __init__(self, stream: trio.SocketStream, on_room: Callable[[], None]) -> None:
-        """`on_room` is called when what had to wait has been sent."""
+        """Take over the stream's socket. `on_room` is called each time the send backlog has drained."""
         self._socket = socket.socket(fileno=stream.socket.detach())
-        self._socket.setblocking(False)  # noqa: FBT003 - the name says it
+        self._socket.setblocking(False)  # noqa: FBT003 - positional-only API
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._on_room = on_room
         self._queue: deque[Buffer] = deque()
@@ -35,7 +35,7 @@ class Channel:
         self.waiting_bytes = 0
 
     async def receive_into(self, space: memoryview) -> int:
-        """Wait for bytes, and say how many came; 0 at the end of the stream. Raises OSError, ClosedResourceError."""
+        """Receive into `space` and return the byte count, or 0 at EOF. Raises OSError, ClosedResourceError."""
         while True:
             await trio.lowlevel.wait_readable(self._socket)
             try:
@@ -44,19 +44,19 @@ class Channel:
                 continue
 
     def put(self, *buffers: Buffer) -> None:
-        """Queue what the next flush() is to send."""
+        """Queue buffers for the next flush()."""
         for buffer in buffers:
             if buffer:
                 self._queue.append(buffer)
                 self.waiting_bytes += len(buffer)
 
     def flush(self) -> None:
-        """Send what the socket takes now; run() sends the rest. Raises OSError."""
+        """Send as much as the socket accepts now; run() sends the rest. Raises OSError."""
         if not self._full.is_set() and not self._send_now():
             self._full.set()
 
     async def run(self) -> None:
-        """Send what had to wait. Returns when the connection is over."""
+        """Send backlogged data in the background. Return when the connection fails or closes."""
         while True:
             await self._full.wait()
             try:
@@ -70,7 +70,7 @@ class Channel:
             self._on_room()
 
     def _send_now(self) -> bool:
-        """Send until all is sent (True) or the socket is full (False). Raises OSError."""
+        """Send until the queue is empty (True) or the socket is full (False). Raises OSError."""
         queue = self._queue
         while queue:
             try:
@@ -88,7 +88,7 @@ class Channel:
         return True
 
     def close(self) -> None:
-        """Hang up; who waits gets ClosedResourceError."""
+        """Close the socket. Waiting tasks get ClosedResourceError."""
         if self._socket.fileno() >= 0:
             trio.lowlevel.notify_closing(self._socket)
             self._socket.close()

@@ -1,8 +1,9 @@
-"""The page of `dwd ui`: its files, the login of a browser, and what the page shows, told as it changes.
+"""The web UI of `dwd ui`: static files, browser login and a stream of live updates.
 
-Rules: the files are no secret and are served as they are; what the node tells takes the cookie of a session. At most
-LISTENERS_MAX browsers are told at once, so that others still get their pages; each is told anew at most once a second,
-and less often if making it costs more than a fiftieth of that. No script, style or address of anybody else is let in.
+The static files are public; node data requires a session cookie. At most LISTENERS_MAX browsers receive updates at
+once, which leaves connections for other requests. Each gets at most one update per second, and fewer if building an
+update takes more than 1/50 of the interval. The content security policy blocks scripts, styles and connections from
+other origins.
 """
 
 from collections.abc import Callable
@@ -22,8 +23,8 @@ ROOT: Final = "/ui/"
 LOGIN_PATH: Final = "/ui/login"
 SESSION_PATH: Final = "/ui/session"
 EVENTS_PATH: Final = "/ui/events"
-LOGIN_HEADER: Final = "x-dwfs-login"  # a page of somebody else may not send it without being allowed to
-LISTENERS_MAX: Final = 8  # refuse: of 32 connections
+LOGIN_HEADER: Final = "x-dwfs-login"  # a cross-origin page cannot send this header without CORS permission
+LISTENERS_MAX: Final = 8  # further ones are refused; the server allows 32 connections
 _EVERY_S: Final = 1.0
 _SHARE: Final = 50
 _KINDS: Final = {
@@ -52,15 +53,15 @@ _STRICT: Final = (
 
 @attrs.define(eq=False)
 class Dashboard:
-    """Answers what is below ROOT."""
+    """The handler for all paths under ROOT."""
 
-    overview: Callable[[float], OverviewReport]  # with the figures after a time
+    overview: Callable[[float], OverviewReport]  # includes the samples taken after the given time
     logins: Logins
-    cookie: str  # its name: ports of one machine share their cookies, so each node has its own
+    cookie: str  # cookie name; unique per node, because all ports of a host share cookies
     _listeners: int = attrs.field(default=0, init=False)
 
     async def answer(self, asked: Asked) -> Page | Flow:
-        """The page of a path."""
+        """Return the response to a request."""
         if asked.path == LOGIN_PATH:
             page: Page | Flow = self._login(asked)
         elif asked.path == SESSION_PATH:
@@ -82,15 +83,19 @@ class Dashboard:
     def _login(self, asked: Asked) -> Page:
         given = self.logins.enter(asked.headers.get(LOGIN_HEADER, "")) if _is_own(asked) else None
         if given is None:
-            return plain(HTTPStatus.FORBIDDEN, "this login was used, or is too old: dwd ui gives another")
+            return plain(
+                HTTPStatus.FORBIDDEN, "this login link has expired or was already used: run dwd ui to get a new one"
+            )
         cookie = f"{self.cookie}={given}; Path={ROOT}; Max-Age={SESSION_S:.0f}; HttpOnly; SameSite=Strict"
         return attrs.evolve(plain(HTTPStatus.OK), headers=(("Set-Cookie", cookie),))
 
     def _events(self, asked: Asked) -> Page | Flow:
         if not self._may_read(asked):
-            return plain(HTTPStatus.UNAUTHORIZED, "dwd ui prints the address of this page with a login")
+            return plain(HTTPStatus.UNAUTHORIZED, "not logged in: run dwd ui to get a login link")
         if self._listeners >= LISTENERS_MAX:
-            return plain(HTTPStatus.SERVICE_UNAVAILABLE, f"{LISTENERS_MAX} others watch already")
+            return plain(
+                HTTPStatus.SERVICE_UNAVAILABLE, f"the limit of {LISTENERS_MAX} connected browsers has been reached"
+            )
         self._listeners += 1
         telling = _Telling(self.overview, _since(asked))
         return Flow(telling.part, "text/event-stream", self._left)
@@ -104,7 +109,7 @@ class Dashboard:
 
 
 class _Telling:
-    """What one browser is told: everything, then each time what is now and the figures that it has not got."""
+    """The event stream of one browser: each event has the current state and the samples not yet sent."""
 
     def __init__(self, overview: Callable[[float], OverviewReport], since: float) -> None:
         self._overview = overview
@@ -112,11 +117,11 @@ class _Telling:
         self._pause_s = 0.0
 
     async def part(self) -> bytes:
-        """The next event. Its id is the time of the last figures, which the browser names when it comes again."""
+        """Return the next event. Its id is the last sample's time, which the browser sends when it reconnects."""
         await trio.sleep(self._pause_s)
         begun = trio.current_time()
         report = self._overview(self._since)
-        body = msgspec.json.encode(report)  # one line: JSON writes a line end as \n
+        body = msgspec.json.encode(report)  # a single line, because JSON escapes newlines
         self._since = max((self._since, *report.samples.time[-1:]))
         self._pause_s = max(_EVERY_S, _SHARE * (trio.current_time() - begun))
         return b"id: %r\ndata: %s\n\n" % (self._since, body)
@@ -130,5 +135,5 @@ def _since(asked: Asked) -> float:
 
 
 def _is_own(asked: Asked) -> bool:
-    """Whether a page of this very address asks, or a person; browsers say so, and no page can say otherwise."""
+    """Return whether the request is same-origin or user-initiated, by a header that pages cannot forge."""
     return asked.headers.get("sec-fetch-site", "none") in {"same-origin", "none"}

@@ -1,9 +1,9 @@
-"""HTTP/1.1 for a few small pages that are read and never changed: frames by h11, everything bounded.
+"""A minimal HTTP/1.1 server, based on h11, for a few small read-only pages.
 
-Rules: GET and HEAD only, and POST without a body at the few paths that are named; a request has as much and takes as
-long as is said below, or its connection ends; a reader that is slow keeps one of CONNECTIONS_MAX places, and no more,
-and who asks for nothing makes room for who comes (dwd.gateways.places).
-A page that goes on and on waits for its reader: nothing is kept for one that lags behind.
+It accepts GET and HEAD, and POST without a body on explicitly listed paths. A request that exceeds the size or time
+limits below closes its connection. A slow reader occupies only one of CONNECTIONS_MAX slots, and idle connections are
+evicted for new ones (dwd.gateways.places). A streaming response waits for its reader, so nothing is buffered for a slow
+one.
 """
 
 import logging
@@ -22,26 +22,26 @@ from dwd.model.units import KIB
 
 _log = logging.getLogger(__name__)
 
-CONNECTIONS_MAX: Final = 32  # the next takes the place of who asks for nothing, or is closed at once
-_HEAD_BYTES_MAX: Final = 16 * KIB  # of a request: 431
-_IDLE_S_MAX: Final = 90.0  # between two requests: who collects each minute keeps the connection
-_REQUEST_S_MAX: Final = 10.0  # from its first byte to its last
-_ANSWER_S_MAX: Final = 30.0  # until it has been read
-_PART_S_MAX: Final = 10.0  # until a part of one that goes on has been read
+CONNECTIONS_MAX: Final = 32  # a new connection then evicts an idle one, or is closed at once
+_HEAD_BYTES_MAX: Final = 16 * KIB  # request line and headers; more gets status 431
+_IDLE_S_MAX: Final = 90.0  # between requests; a scraper that polls every minute keeps its connection
+_REQUEST_S_MAX: Final = 10.0  # from the first byte of a request to the last
+_ANSWER_S_MAX: Final = 30.0  # for the client to read a response
+_PART_S_MAX: Final = 10.0  # for the client to read one chunk of a streaming response
 _CHUNK_BYTES: Final = 16 * KIB
 _ALWAYS: Final = ((b"Cache-Control", b"no-store"), (b"X-Content-Type-Options", b"nosniff"))
 
 
 class Listener(Accepting, Protocol):
-    """What connections come from (dwd.adapters.http_listener)."""
+    """A source of HTTP connections (dwd.adapters.http_listener)."""
 
     async def secure(self, stream: trio.SocketStream) -> trio.abc.Stream:
-        """It, as it is to be used. Raises Unreachable, NotTrusted: it is to end."""
+        """Return the stream, wrapped in TLS if configured. Raises Unreachable, NotTrusted: close it."""
 
 
 @attrs.frozen
 class Asked:
-    """A request: its path without what follows a question mark, and its headers in lower case."""
+    """An HTTP request. The path excludes the query string, and header names are in lower case."""
 
     path: str
     headers: Mapping[str, str]
@@ -50,7 +50,7 @@ class Asked:
 
 @attrs.frozen
 class Page:
-    """An answer."""
+    """A complete HTTP response."""
 
     status: HTTPStatus
     body: bytes
@@ -60,16 +60,16 @@ class Page:
 
 @attrs.frozen
 class Flow:
-    """An answer that goes on until its reader leaves."""
+    """A streaming HTTP response that continues until the client disconnects."""
 
-    part: Callable[[], Awaitable[bytes]]  # the next, once there is one
+    part: Callable[[], Awaitable[bytes]]  # waits for and returns the next chunk
     kind: str
-    ended: Callable[[], None]  # called once, whatever became of it
+    ended: Callable[[], None]  # called exactly once, however the response ends
     headers: tuple[tuple[str, str], ...] = ()
 
 
 def plain(status: HTTPStatus, text: str = "") -> Page:
-    """A line of text."""
+    """Return a response with one line of plain text."""
     return Page(status, f"{text or status.phrase}\n".encode())
 
 
@@ -77,7 +77,7 @@ Answer = Callable[[Asked], Awaitable[Page | Flow]]
 
 
 async def serve_http(listener: Listener, answer: Answer, posts: Collection[str] = ()) -> None:
-    """Serve until cancelled; `posts`: the paths that take POST, and nothing else."""
+    """Serve HTTP until cancelled. The paths in `posts` accept only POST."""
     places = Places(CONNECTIONS_MAX)
 
     async def serve_one(stream: trio.SocketStream, place: Place) -> None:
@@ -85,9 +85,9 @@ async def serve_http(listener: Listener, answer: Answer, posts: Collection[str] 
             async with stream:
                 await _Connection(await listener.secure(stream), place, answer, posts).run()
         except (Unreachable, NotTrusted):
-            return  # who it is would not understand a word of ours
-        except DwError as failure:  # of a handshake, or in the midst of a page that goes on: no status can be sent
-            _log.warning("a connection for pages ends: %s", failure)
+            return  # the peer could not read an error response
+        except DwError as failure:  # during the handshake or a streaming response, so no status can be sent
+            _log.warning("closing an HTTP connection: %s", failure)
 
     await attend(listener, serve_one, lambda _: places)
 
@@ -101,7 +101,7 @@ class _Connection:
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=_HEAD_BYTES_MAX)
 
     async def run(self) -> None:
-        """One request after the other, until either side ends it."""
+        """Serve requests sequentially until either side closes the connection."""
         try:
             while await self._serve_request():
                 self._place.rest()
@@ -110,12 +110,13 @@ class _Connection:
             return
 
     async def _serve_request(self) -> bool:
-        """Whether another may follow."""
+        """Serve one request. Return whether the connection can be reused."""
         try:
             request = await self._next_request()
         except h11.RemoteProtocolError as error:
             if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-                await self._send(Page(HTTPStatus(error.error_status_hint), b""), with_body=False)  # it may be a HEAD
+                # the request may be a HEAD
+                await self._send(Page(HTTPStatus(error.error_status_hint), b""), with_body=False)
             return False
         if request is None or not self._place.hold():
             return False
@@ -127,7 +128,7 @@ class _Connection:
         return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
 
     async def _next_request(self) -> h11.Request | None:
-        """A whole one, None at the end. Raises h11.RemoteProtocolError, trio.TooSlowError."""
+        """Read a complete request, or return None at EOF. Raises h11.RemoteProtocolError, trio.TooSlowError."""
         if not self._http.trailing_data[0]:
             with trio.fail_after(_IDLE_S_MAX):
                 await self._receive()
@@ -136,8 +137,8 @@ class _Connection:
             if not isinstance(request, h11.Request):
                 return None
             if self._has_body(request):
-                raise h11.RemoteProtocolError("no page takes a body", HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
-            await self._event()  # its end
+                raise h11.RemoteProtocolError("request bodies are not accepted", HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+            await self._event()  # end of message
             return request
 
     @staticmethod
@@ -163,7 +164,7 @@ class _Connection:
         try:
             return await self._answer(Asked(path, headers, method))
         except Fault as fault:
-            _log.warning("a page cannot be made: %s", fault)
+            _log.warning("cannot generate an HTTP response: %s", fault)
             return plain(HTTPStatus.INTERNAL_SERVER_ERROR, f"{fault.code}: see the daemon's log")
 
     async def _send(self, page: Page, *, with_body: bool) -> None:
@@ -174,7 +175,7 @@ class _Connection:
             await self._stream.send_all(head + (body or b"") + (self._http.send(h11.EndOfMessage()) or b""))
 
     async def _send_flow(self, flow: Flow, *, with_body: bool) -> None:
-        """It ends with the connection: by its reader, or by its reader's slowness."""
+        """Send a streaming response until the client disconnects or reads too slowly."""
         try:
             head = self._head(HTTPStatus.OK, flow.kind, (("Connection", "close"), *flow.headers))
             with trio.fail_after(_ANSWER_S_MAX):

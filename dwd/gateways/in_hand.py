@@ -1,4 +1,4 @@
-"""What one connection of a mount has in hand. At each bound, reading stops until there is less."""
+"""Backpressure for one mount connection: reading stops while any limit on in-flight work is reached."""
 
 from collections.abc import Callable
 from typing import Final
@@ -8,43 +8,43 @@ import trio
 from dwd.model.limits import FLIGHTS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.units import MIB
 
-_SLOW_MAX: Final = 32  # requests that wait for disks, or until the state is known to be fresh
-_HELD_BYTES_MAX: Final = (FLIGHTS_MAX + 2) * FRAME_PAYLOAD_BYTES_MAX  # that they bring or will bring
-_OUTBOX_BYTES_MAX: Final = 4 * MIB  # replies that are not sent yet
+_SLOW_MAX: Final = 32  # requests waiting for disk I/O or for the state to be confirmed up to date
+_HELD_BYTES_MAX: Final = (FLIGHTS_MAX + 2) * FRAME_PAYLOAD_BYTES_MAX  # request and reply payloads of those requests
+_OUTBOX_BYTES_MAX: Final = 4 * MIB  # unsent replies
 
 
 class InHand:
-    """Of one connection."""
+    """The in-flight requests and bytes of one connection."""
 
     def __init__(self, unsent_bytes: Callable[[], int]) -> None:
         self._unsent_bytes = unsent_bytes
         self._slow = 0
         self._held_bytes = 0
-        self._eased = trio.Event()  # replaced each time that less is in hand
+        self._eased = trio.Event()  # replaced each time the load drops
 
     def is_full(self) -> bool:
-        """Whether no more requests are to be taken."""
+        """Return whether a limit is reached, so that no more requests may be read."""
         return (
             self._slow >= _SLOW_MAX or self._held_bytes >= _HELD_BYTES_MAX or self._unsent_bytes() >= _OUTBOX_BYTES_MAX
         )
 
     async def until_room(self) -> None:
-        """Return when more may be."""
+        """Wait until the connection is below all limits."""
         while self.is_full():
             await self._eased.wait()
 
     def take(self, held_bytes: int = 0) -> None:
-        """A request has to wait."""
+        """Count a request that has to wait."""
         self._slow += 1
         self._held_bytes += held_bytes
 
     def give(self, held_bytes: int = 0) -> None:
-        """It waits no more."""
+        """Release a request counted by take()."""
         self._slow -= 1
         self._held_bytes -= held_bytes
         self.ease()
 
     def ease(self) -> None:
-        """Whoever waits for room looks again."""
+        """Wake the tasks waiting in until_room() so that they recheck the limits."""
         eased, self._eased = self._eased, trio.Event()
         eased.set()

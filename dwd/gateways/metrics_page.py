@@ -1,6 +1,6 @@
-"""Readings as a page for Prometheus, in whichever of its two formats was asked for.
+"""Rendering of metric readings in the Prometheus text format or OpenMetrics, as the client requests.
 
-The library is loaded when the first page is asked for: it takes as long as all of a daemon's start.
+This module is imported on the first scrape, because loading the client library takes as long as starting the daemon.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,22 +20,22 @@ _PROCESS = ProcessCollector(registry=CollectorRegistry())
 
 
 def metrics_page(readings: Iterable[Reading], accept: str) -> tuple[bytes, str]:
-    """The page, and its type; `accept`: the header of that name."""
+    """Return the response body and its content type. `accept` is the request's Accept header."""
     try:
-        encode, kind = choose_encoder(accept if accept.isascii() and accept.isprintable() else "")  # it is echoed
-    except TypeError:  # the library compares a version that is no number with one that is
+        encode, kind = choose_encoder(accept if accept.isascii() and accept.isprintable() else "")  # it is echoed back
+    except TypeError:  # the library fails to compare a non-numeric version
         encode, kind = choose_encoder("")
     return encode(_Collected(readings)), kind
 
 
 class _Collected(Collector):
-    """What the library's encoders take."""
+    """An adapter from readings to the collector interface of the Prometheus client library."""
 
     def __init__(self, readings: Iterable[Reading]) -> None:
         self._readings = readings
 
     def collect(self) -> Iterator[Family]:
-        """Each metric with its series; then what the library knows of this process."""
+        """Yield each metric family, followed by the library's process metrics."""
         yield from map(_family, self._readings)
         yield from _PROCESS.collect()
 

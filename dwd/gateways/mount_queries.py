@@ -1,4 +1,4 @@
-"""What a mount's requests are to the daemon: which are answered from the state, and what holding them costs."""
+"""Helpers for mount requests: queries served from the metadata state, space checks and replies."""
 
 import errno
 from collections.abc import Awaitable, Callable, Collection
@@ -16,7 +16,7 @@ from dwd.namespace.realms import is_read_only
 from dwd.wire import messages as wire
 
 _NUMBER: Final = attrgetter("number")
-# What is answered from the state, and which inode says how fresh that must be.
+# The requests served from the state, each with the inode whose read level applies.
 QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
     wire.Lookup: attrgetter("parent"),
     **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
@@ -37,15 +37,15 @@ AtOnce: TypeAlias = (
 
 
 def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None:
-    """How fresh the state must be for a request; None: as it is."""
+    """Return the read level that a request requires, or None if the current state will do."""
     about = QUERIES.get(type(request))
     if about is not None:
         return services.freshness.level(about(request))
     return ReadLevel.STRONG if type(request) is wire.Renew else None
 
 
-def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one for each
-    """What the state says. Raises NamespaceRefusal."""
+def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query
+    """Return the reply to a query from the current state. Raises NamespaceRefusal."""
     state = services.metadata.state
     match query:
         case wire.Lookup(parent=parent, name=name):
@@ -69,7 +69,7 @@ def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.Entry
 
 
 def check_room(services: MountServices, session: SessionId, request: wire.Mutate) -> None:
-    """Whether something new may be named. A retry of what happened already needs no room. Raises NoSpace."""
+    """Raise NoSpace if there is no space for new metadata, unless the request is a retry of a completed one."""
     try:
         services.space.check_metadata()
     except NoSpace:
@@ -78,26 +78,26 @@ def check_room(services: MountServices, session: SessionId, request: wire.Mutate
 
 
 def changed(outcome: Outcome) -> wire.Reply:
-    """An outcome as a mount is told."""
+    """Convert an outcome to a mount protocol reply."""
     return wire.Changed(outcome) if isinstance(outcome, Done) else failed(NamespaceRefusal(outcome.number))
 
 
 async def changed_later(outcome: Awaitable[Outcome]) -> wire.Reply:
-    """The same, when it is known."""
+    """Wait for an outcome and convert it to a mount protocol reply."""
     return changed(await outcome)
 
 
 def changes(files: Collection[FileData]) -> bool:
-    """Whether there is more than when files were read last: for that nobody waits until another region has it."""
+    """Return whether a store changes more than access times, which never wait for replication."""
     return any(data.ranges or data.inline or data.mtime is not None for data in files)
 
 
 def brings(query: wire.Request) -> int:
-    """Bytes that are held for a query."""
+    """Return the number of payload bytes to reserve for a query."""
     return query.length if isinstance(query, wire.Read) else 0
 
 
 def failed(failure: DwError) -> wire.Failed:
-    """A failure as a mount is told."""
+    """Convert an error to a mount protocol reply."""
     number = failure.number if isinstance(failure, NamespaceRefusal) else failure.errno
     return wire.Failed(failure.code, number, str(failure))

@@ -1,8 +1,8 @@
-"""The mounts' socket: frames in, services called, frames out. Nothing is decided here.
+"""The mount socket server: decodes frames, calls the services and sends replies. It holds no policy.
 
-All requests that one read of the socket brought are one proposal and, as far as they can be answered
-at once, one write: there is no task and no channel for an operation that need not wait (D4). Queries that must wait
-until the state is known to be fresh wait together, and are then answered together.
+All requests from one socket read form one proposal, and their immediate replies form one write. An operation that need
+not wait uses no task and no channel. Queries that need the state to be confirmed up to date wait together and are
+answered together.
 """
 
 import errno
@@ -40,12 +40,12 @@ from dwd.services.segments.segments import PAYLOAD_SLACK
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
 
-_HELLO_S_MAX: Final = 10.0  # a connection that says nothing must not keep a place of CONNECTIONS_MAX
+_HELLO_S_MAX: Final = 10.0  # a silent connection must not occupy one of the CONNECTIONS_MAX slots
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
 _Query: TypeAlias = tuple[Frame, wire.Request]
-_GATHERED_LEAST: Final = 16  # requests of one read: beside so many a turn of the loop costs little
+_GATHERED_LEAST: Final = 16  # requests per read at which an extra event loop iteration is cheap by comparison
 _CHANGES: Final = (wire.Mutate, wire.Store)
-_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refused when metadata has no room
+_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refused when metadata space is low
 
 
 async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
@@ -55,23 +55,23 @@ async def serve_mounts(listener: trio.SocketListener, services: MountServices) -
 
 
 class MountConnection:
-    """One connection of one mount."""
+    """The server side of one mount connection."""
 
     def __init__(self, stream: trio.SocketStream, services: MountServices, place: Place) -> None:
         self._pid = services.pid_of(stream)
         self._hand: InHand = InHand(lambda: self._channel.waiting_bytes)
         self._channel = Channel(stream, self._hand.ease)
         self._services = services
-        self._place = place  # held from the greeting to the end: a mount is never asked to make room
+        self._place = place  # held from Hello until close, so a mount is never evicted
         self._mount: Mount | None = None
         self._greeted = False
-        self._in_turn = False  # the reading task is handling frames, and will send what they bring
-        self._changes = False  # this turn has brought something for the log
-        self._submitted = False  # and that is not applied yet
-        self._is_awaited = False  # and somebody waits until it is durable
+        self._in_turn = False  # the reader task is handling frames and will flush their replies
+        self._changes = False  # this turn contains a change for the log
+        self._submitted = False  # a submitted change has not been applied yet
+        self._is_awaited = False  # a request is waiting for that change to become durable
         self._foreseen = Foreseen()
         self._barred = Barred(services, is_full=self._hand.is_full, is_over=lambda: self._nursery is None)
-        self._stale: dict[ReadLevel, list[_Query]] = {}  # queries of this turn that the state is too old for
+        self._stale: dict[ReadLevel, list[_Query]] = {}  # this turn's queries that need a fresher state
         self._strong = StrongQueries(
             services.strong, services.recent, self._answer, self._refuse, self._hand.until_room
         )
@@ -79,7 +79,7 @@ class MountConnection:
         self._traces = RequestTraces(services.tracing, lambda: self._mount.session if self._mount else b"")
 
     async def run(self) -> None:
-        """Serve until either side ends the connection; only bugs get out."""
+        """Serve until either side closes the connection. Only exceptions caused by bugs propagate."""
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -95,11 +95,11 @@ class MountConnection:
             self._channel.close()
 
     def push(self, message: wire.Push) -> None:
-        """Send something unasked."""
+        """Send an unsolicited message."""
         self._answer(0, message)
 
     def disconnect(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         if self._nursery is not None:
             self._nursery.cancel_scope.cancel()
 
@@ -117,7 +117,7 @@ class MountConnection:
         while True:
             try:
                 count = await self._channel.receive_into(reader.space())
-                if self._mount is not None:  # who was not let in may not fill our memory
+                if self._mount is not None:  # accept payloads only after a successful Hello
                     reader.payload_max = FRAME_PAYLOAD_BYTES_MAX
                 frames = reader.received(count) if count else []
             except (OSError, trio.ClosedResourceError, BadRequest):
@@ -126,7 +126,7 @@ class MountConnection:
                 return
 
     async def _take_all(self, frames: list[Frame]) -> bool:
-        """Handle what one read brought, in one turn unless it is too much; False ends the connection."""
+        """Handle the frames of one read, in one turn if limits allow. Return False to close the connection."""
         sound = True
         self._begin_turn()
         for frame in frames:
@@ -137,7 +137,7 @@ class MountConnection:
             if not sound:
                 break
         if len(frames) >= _GATHERED_LEAST and not self._services.metadata.keeps_order:
-            await trio.lowlevel.cancel_shielded_checkpoint()  # what other mounts have sent goes in the same append
+            await trio.lowlevel.cancel_shielded_checkpoint()  # let other mounts' changes join the same append
         await self._end_turn()
         return sound
 
@@ -146,7 +146,7 @@ class MountConnection:
         self._services.metadata.syncs.gather()
 
     async def _end_turn(self) -> None:
-        """Log, answer, and wait until more may be taken in hand."""
+        """Append to the log, flush replies, and wait until the connection is below its in-flight limits."""
         metadata = self._services.metadata
         self._ask_for_stale()
         if self._is_awaited:
@@ -160,10 +160,10 @@ class MountConnection:
         await self._hand.until_room()
         brought, self._changes = self._changes, False
         if brought and metadata.is_behind:
-            await metadata.catch_up()  # who only reads need not wait for that
+            await metadata.catch_up()  # connections that only read skip this wait
 
     def _take(self, frame: Frame) -> bool:
-        """Answer a request or start what answers it; False ends the connection."""
+        """Handle a request or start a task for it. Return False to close the connection."""
         try:
             request, context = wire.decode_traced(frame.body)
         except BadRequest:
@@ -212,7 +212,7 @@ class MountConnection:
         self._services.metadata.pump()
 
     def _ask_for_stale(self) -> None:
-        """Answer the queries of this turn that must wait, when they may be answered."""
+        """Schedule this turn's deferred queries to run once the state is fresh enough."""
         if not self._stale:
             return
         stale, self._stale = self._stale, {}
@@ -227,7 +227,7 @@ class MountConnection:
         self._end_waiting(waiting)
         mount = self._mount
         if self._nursery is None or mount is None:
-            return  # nobody is there any more
+            return  # the mount has disconnected
         in_turn, self._in_turn = self._in_turn, True
         for frame, request in waiting:
             self._perform(frame, request, mount, is_fresh=True)
@@ -235,14 +235,14 @@ class MountConnection:
 
     def _refuse_stale(self, waiting: "list[_Query]") -> None:
         self._end_waiting(waiting)
-        failure = Unreachable("no leader of the cluster has answered; see `dwd node ls`")
+        failure = Unreachable("no response from a cluster leader; see `dwd node ls`")
         in_turn, self._in_turn = self._in_turn, True
         for frame, _ in waiting:
             self._refuse(frame.correlation, failure)
         self._end_answers(in_turn=in_turn)
 
     def _end_waiting(self, waiting: "list[_Query]") -> None:
-        """They are in hand no more; those that go on to wait for disks are counted anew."""
+        """Release the queries' in-flight reservations. Those that go on to wait for disk are counted again."""
         for _, request in waiting:
             self._hand.give(brings(request))
 
@@ -251,12 +251,12 @@ class MountConnection:
         if not in_turn:
             self._flush()
 
-    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, C901 - one line a request
+    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, C901 - one case per request
         services, correlation = self._services, frame.correlation
         state = services.metadata.state
         if self._submitted and not isinstance(request, _CHANGES):
             self._submitted = False
-            services.metadata.pump()  # whoever asks sees what it has sent before, also if one read brought both
+            services.metadata.pump()  # read your writes, even within one socket read
         if in_the_way(state, mount.session, request):
             self._barred.add(mount.session, request, partial(self._perform, frame, request, mount, is_fresh=True))
             return
@@ -287,7 +287,7 @@ class MountConnection:
             case wire.Goodbye():
                 self._start(frame, self._goodbye(mount))
             case wire.Hello():
-                raise BadRequest("a second Hello")
+                raise BadRequest("duplicate Hello")
             case _:
                 self._answer(correlation, self._lasting(answer_to(services, request), mount))
 
@@ -305,7 +305,7 @@ class MountConnection:
         return welcome
 
     async def _goodbye(self, mount: Mount) -> wire.Reply:
-        mount.peer = None  # so that closing the session does not cut off the answer
+        mount.peer = None  # so that closing the session does not cut off the reply
         self._mount = None
         await self._services.mounts.close(mount)
         return wire.Acknowledged()
@@ -314,9 +314,9 @@ class MountConnection:
         services, operation, kind = self._services, request.operation, type(request.operation)
         self._changes = self._submitted = True
         if kind is LeaveWhiteout and not services.mounts.leaves_whiteouts:
-            raise NamespaceRefusal(errno.EINVAL, "a cluster leaves no whiteouts")
+            raise NamespaceRefusal(errno.EINVAL, "whiteouts are not supported in a cluster")
         if kind is TakeLease and not services.mounts.grants_leases:
-            raise NamespaceRefusal(errno.EOPNOTSUPP, "no leases are granted now")
+            raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
         if services.forwarding.is_sent(operation):
             self._start(frame, changed_later(services.forwarding.change(mount.session, request)))
             return
@@ -360,7 +360,7 @@ class MountConnection:
         writer = self._services.writer
 
         def done(outcome: Outcome) -> None:
-            if isinstance(outcome, Refused) or outcome.value:  # it counts files whose home is elsewhere
+            if isinstance(outcome, Refused) or outcome.value:  # value: files whose primary region is remote
                 refusal = outcome if isinstance(outcome, Refused) else NOT_AT_HOME
                 if refusal == NOT_AT_HOME and not is_sent:
                     self._start(frame, changed_later(forwarding.declined(StoreData(None, request.files))))
@@ -392,7 +392,7 @@ class MountConnection:
         self._start(frame, store(), frame.payload_length)
 
     def _answer_durable(self, correlation: int, reply: wire.Reply) -> None:
-        """Answer once everything so far would survive a power cut."""
+        """Send the reply once all changes so far are durable."""
 
         def durable() -> None:
             self._hand.give()
@@ -404,7 +404,7 @@ class MountConnection:
         self._services.metadata.when_durable(durable)
 
     def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:
-        """Let a task answer this frame."""
+        """Start a task that runs `work` and replies to the frame."""
 
         async def answer() -> None:
             try:

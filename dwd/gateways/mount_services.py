@@ -1,4 +1,4 @@
-"""What a mount's connection reaches."""
+"""The services used by mount connections."""
 
 from collections.abc import Callable
 
@@ -21,7 +21,7 @@ from dwd.services.watch.tracing import Tracing
 
 @attrs.frozen
 class MountServices:
-    """What a connection calls."""
+    """The services that a mount connection calls."""
 
     metadata: Metadata
     mounts: Mounts

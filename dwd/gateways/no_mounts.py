@@ -1,6 +1,6 @@
-"""The mounts' socket of a witness: whoever greets is told why it is not served here.
+"""The mount socket of a witness node, which rejects every mount with an explanation.
 
-Without a socket a mount would try to start a daemon, find the folder busy, and wait.
+Without a socket, a mount would try to start a daemon, find the data directory locked, and wait.
 """
 
 from contextlib import suppress
@@ -21,14 +21,16 @@ _HELLO_S_MAX: Final = 10.0
 
 
 async def refuse_mounts(listener: trio.SocketListener, data: Path) -> None:
-    """Until cancelled. `data`: the data folder."""
-    refusal = BadConfig(f"the node of {data} is a witness, and takes no mounts: mount through a node that has bricks")
+    """Reject mounts until cancelled. `data` is the data directory."""
+    refusal = BadConfig(
+        f"the node in {data} is a witness and does not serve mounts: mount through a node that has bricks"
+    )
     body, places = encode_message(failed(refusal)), Places(CONNECTIONS_MAX)
     await attend(listener, lambda stream, _: _answer_greeting(stream, body), lambda _: places)
 
 
 async def _answer_greeting(stream: trio.SocketStream, body: bytes) -> None:
-    """The greeting is read first: who hangs up on what is unread takes its own answer away."""
+    """Read the Hello, then send the refusal. Closing with unread data would discard the reply."""
     reader = FrameReader(payload_max=0)
     async with stream:
         with suppress(OSError, trio.BrokenResourceError, BadRequest), trio.move_on_after(_HELLO_S_MAX):

@@ -1,8 +1,8 @@
-"""The pages by which others watch a node: /metrics, /healthz, /readyz; and, on the loopback, the one for people.
+"""The HTTP endpoints of a node: /metrics, /healthz, /readyz and, on loopback, the web UI.
 
-Rules: beyond the loopback a page of figures takes the token; whether a node is ready is no secret. On the loopback the
-Host header must name it: else a page of the web could read here through the reader's own browser, under a name that
-leads to 127.0.0.1.
+On a non-loopback address /metrics requires the token; readiness is public. On loopback the Host header must name the
+loopback address. This prevents DNS rebinding, in which a web page reads these endpoints through the user's browser
+under a name that resolves to 127.0.0.1.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,24 +19,24 @@ from dwd.model.cluster import Address
 from dwd.wire.metric import Reading
 
 METRICS_PATH: Final = "/metrics"
-ALIVE_PATH: Final = "/healthz"  # the process answers
-READY_PATH: Final = "/readyz"  # and serves files
+ALIVE_PATH: Final = "/healthz"  # the process responds
+READY_PATH: Final = "/readyz"  # the node serves files
 
 
 @attrs.frozen
 class Observation:
-    """Answers (dwd.gateways.http.Answer)."""
+    """The request handler for the monitoring endpoints (see dwd.gateways.http.Answer)."""
 
     readings: Callable[[], Sequence[Reading]]
-    unready: Callable[[], Sequence[str]]  # why it does not serve files now
-    is_local: bool  # only this machine reaches it
-    token: str | None  # None: whoever reaches it may read
-    dashboard: Dashboard | None = None  # None: it is not served here
+    unready: Callable[[], Sequence[str]]  # the reasons why the node is not ready
+    is_local: bool  # listening on loopback only
+    token: str | None  # None: no authentication
+    dashboard: Dashboard | None = None  # None: the web UI is disabled
 
     async def answer(self, asked: Asked) -> Page | Flow:
-        """The page of a path."""
+        """Return the response to a request."""
         if self.is_local and not Address(_host(asked), 0).is_loopback:
-            return plain(HTTPStatus.MISDIRECTED_REQUEST, "this address is localhost: ask for it by that name")
+            return plain(HTTPStatus.MISDIRECTED_REQUEST, "invalid Host header: use localhost to reach this address")
         if asked.path == ALIVE_PATH:
             return plain(HTTPStatus.OK, "alive")
         if asked.path == READY_PATH:
@@ -60,7 +60,7 @@ class Observation:
         return compare_digest(given, f"Bearer {self.token}".encode())
 
     async def _metrics(self, asked: Asked) -> Page:
-        """Read in one turn; a thread makes the text of it."""
+        """Collect the readings without yielding, then render them in a worker thread."""
         if not self._may_read(asked):
             return attrs.evolve(plain(HTTPStatus.UNAUTHORIZED), headers=(("WWW-Authenticate", "Bearer"),))
         readings, accept = self.readings(), asked.headers.get("accept", "")
@@ -69,12 +69,12 @@ class Observation:
 
 
 def _page(readings: Sequence[Reading], accept: str) -> tuple[bytes, str]:
-    from dwd.gateways.metrics_page import metrics_page  # noqa: PLC0415 - see there
+    from dwd.gateways.metrics_page import metrics_page  # noqa: PLC0415 - slow to import
 
     return metrics_page(readings, accept)
 
 
 def _host(asked: Asked) -> str:
-    """Without the port."""
+    """Return the Host header without the port."""
     host = asked.headers.get("host", "")
     return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]

@@ -1,7 +1,7 @@
-"""Calls of another daemon: one connection, many at once, answered as they are done.
+"""The server for RPCs from another node: concurrent calls on one connection, answered as they complete.
 
-Rules: what was forwarded in one socket read is taken in order, and proposed together; it costs no task. The other calls
-are tasks, so many at once; then no more is read. Nothing is decided here.
+Forwarded operations from one socket read are handled in order and proposed together, without a task. Calls that must
+wait run as tasks; reading stops when their limit is reached. This module holds no policy.
 """
 
 from collections.abc import Awaitable, Callable
@@ -46,29 +46,29 @@ from dwd.wire.peer_messages import (
     hash_parts,
 )
 
-_AT_ONCE_MAX: Final = 64  # of one connection
+_AT_ONCE_MAX: Final = 64  # concurrent calls per connection
 
 
 @attrs.frozen
 class CallServices:
-    """What a call reaches; each may raise a Refusal or a Fault, which the caller is told."""
+    """The handlers for peer calls. A Refusal or Fault that one raises is returned to the caller."""
 
     forward: Callable[[NodeId, Forward], Accepted | NotLeading]
-    end_turn: Callable[[], None]  # after all that one socket read brought
+    end_turn: Callable[[], None]  # called after all requests of one socket read
     let_go: Callable[[NodeId, tuple[InodeNumber, ...]], None]
     found_damaged: Callable[[tuple[tuple[SegmentId, ShardIndex], ...]], None]
     snapshot_chunk: Callable[[bytes, int], Awaitable[bytes]]
-    state_hash: Callable[[LogIndex], bytes | None]  # None: not yet
+    state_hash: Callable[[LogIndex], bytes | None]  # None: not available yet
     judge_state: Callable[[LogIndex, bytes, tuple[NodeId, ...]], None]
     admin: Callable[[str, bytes], Awaitable[bytes]]
     tracing: Tracing
     authority_standing: Callable[[], Awaitable[AuthorityStanding]]
     take_authority: Callable[[NodeId, TakeAuthority], Awaitable[None]]
-    when_written: Callable[[Callable[[bool], None]], None]  # tells whether all that was logged is on the leader's disk
+    when_written: Callable[[Callable[[bool], None]], None]  # reports whether all entries are on the leader's disk
 
 
 class CallServing:
-    """One connection."""
+    """The server side of one peer RPC connection."""
 
     def __init__(self, services: CallServices, issuer: CertificateIssuer, frames: PeerFrames, node: NodeId) -> None:
         self._services = services
@@ -79,7 +79,7 @@ class CallServing:
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
-        """Serve until the connection is over."""
+        """Serve until the connection closes."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             while received := await self._frames.receive():
@@ -89,7 +89,7 @@ class CallServing:
             nursery.cancel_scope.cancel()
 
     async def _take_all(self, received: list[Frame], nursery: trio.Nursery) -> bool:
-        """What one read brought; False: it is not ours."""
+        """Handle the frames of one read. Return False if a request is invalid."""
         forwarded = False
         for frame in received:
             try:
@@ -115,13 +115,13 @@ class CallServing:
         self._flush()
         return True
 
-    def _accept(self, correlation: int, is_durable: bool) -> None:  # noqa: FBT001 - it is called back
+    def _accept(self, correlation: int, is_durable: bool) -> None:  # noqa: FBT001 - callback signature
         if self._nursery is not None and not self._nursery.cancel_scope.cancel_called:
             self._frames.put(correlation, encode_peer(Accepted(is_durable)))
             self._flush()
 
     def _at_once_answer(self, request: PeerRequest) -> PeerReply | None:
-        """The reply to a request that need not wait; None: it must."""
+        """Return the reply to a request that can be handled immediately, or None if it needs a task."""
         services = self._services
         reply: PeerReply | None = PeerDone()
         try:
@@ -162,7 +162,7 @@ class CallServing:
                     await self._services.take_authority(self._node, request)
                     reply = PeerDone()
                 case _:
-                    reply = failed(BadRequest(f"{type(request).__name__} is not for a connection of calls"))
+                    reply = failed(BadRequest(f"{type(request).__name__} is not allowed on a peer RPC connection"))
         except DwError as failure:
             reply, payload = failed(failure), b""
         finally:
@@ -176,4 +176,4 @@ class CallServing:
 
 
 class _Token:
-    """Whom a place of the limiter is for."""
+    """The identity on whose behalf a capacity limiter token is held."""

@@ -1,4 +1,4 @@
-"""Frames of one connection with another daemon: received one socket read at a time, sent as they are put."""
+"""Framing for a connection with another daemon."""
 
 from collections.abc import Callable
 from typing import Final
@@ -12,18 +12,18 @@ from dwd.model.errors import BadRequest
 
 
 class PeerFrames:
-    """A stream, cut into frames. Everything is bounded by the reader's bounds, and by drained()."""
+    """A framed peer stream. Memory use is bounded by the frame size limits and by drained()."""
 
     def __init__(self, stream: PeerStream) -> None:
         self.stream: Final = stream
         self._reader = FrameReader(body_max=0, payload_max=0)
 
     def expect(self, body_max: int, payload_max: int = 0) -> None:
-        """Take frames of up to these sizes from now on. Nothing may be on its way that was not asked for."""
+        """Set the size limits for subsequent frames. No unsolicited data may be in transit."""
         self._reader = FrameReader(body_max=body_max, payload_max=payload_max)
 
     async def receive(self) -> list[Frame]:
-        """What the next read brings, as many frames as are whole; none: the connection is over, or not ours."""
+        """Return the next complete frames, or an empty list if the connection is closed or malformed."""
         frames: list[Frame] = []
         while not frames:
             try:
@@ -41,7 +41,7 @@ class PeerFrames:
         self.stream.put(header + body, payload)
 
     def flush(self, when_broken: Callable[[], None]) -> None:
-        """Send what can be sent at once."""
+        """Send as much as possible without blocking. Call `when_broken` if the connection has failed."""
         try:
             self.stream.flush()
         except OSError:

@@ -1,4 +1,4 @@
-"""What the port for other daemons needs of its connections. Adapters owe it, as they owe dwd/ports.py."""
+"""The connection interfaces that the peer server needs. Adapters implement them, like those in dwd/ports.py."""
 
 from typing import Protocol
 
@@ -7,52 +7,52 @@ from dwd.model.ids import NodeId, VolumeId
 
 
 class PeerStream(Protocol):
-    """A connection that another daemon has made; who it is is certified, if it showed a certificate."""
+    """An inbound connection from another daemon, authenticated if the peer presented a certificate."""
 
     @property
     def certified(self) -> NodeId | None:
-        """The node that the other end's certificate names; None: it has none, so it may only join."""
+        """The node named in the peer's certificate, or None if it has none and may therefore only join."""
 
     @property
     def volume(self) -> VolumeId | None:
-        """The volume that this certificate is for: ours, or that of another region."""
+        """The volume named in the peer's certificate: this one, or another region's."""
 
     @property
     def remote(self) -> str:
-        """Its address, for messages."""
+        """The peer's address, for use in messages."""
 
     @property
     def waiting_bytes(self) -> int:
-        """What is put and not sent yet."""
+        """The number of bytes queued but not yet sent."""
 
     @property
     def is_trusted(self) -> bool:
-        """Whether the certificate that the other end has shown, if any, would be taken now, too."""
+        """Whether the peer's certificate, if any, would still be accepted now."""
 
     async def secure(self) -> None:
-        """Do TLS's handshake, before all else. Raises NotTrusted, Unreachable."""
+        """Perform the TLS handshake. Must be called first. Raises NotTrusted, Unreachable."""
 
     async def receive_into(self, space: memoryview) -> int:
-        """Wait for bytes; how many came, 0: the end. Raises OSError, trio.ClosedResourceError."""
+        """Receive into `space` and return the byte count, or 0 at EOF. Raises OSError, trio.ClosedResourceError."""
 
     def put(self, *buffers: Buffer) -> None:
-        """Queue what the next flush() is to send."""
+        """Queue buffers for the next flush()."""
 
     def flush(self) -> None:
-        """Send what can be sent at once; run() sends the rest. Raises OSError."""
+        """Send as much as possible without blocking; run() sends the rest. Raises OSError."""
 
     async def run(self) -> None:
-        """Send what had to wait, until the connection is over: also when the other end takes nothing for too long."""
+        """Send backlogged data until the connection closes or the peer stops reading for too long."""
 
     async def drained(self) -> None:
-        """Wait until less than a few MiB wait to be sent."""
+        """Wait until the send backlog is below a few MiB."""
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
 
 
 class PeerListener(Protocol):
-    """Where other daemons call."""
+    """A listener for connections from other daemons."""
 
     async def accept(self) -> PeerStream:
-        """The next connection; to be secured."""
+        """Return the next connection. The caller must call secure() on it."""

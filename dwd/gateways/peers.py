@@ -1,10 +1,11 @@
-"""The peers' port: who calls is certified and greeted, then served according to the connection's purpose.
+"""The peer server: authenticates each connection, then serves it according to its declared purpose.
 
-Rules: nothing is served before the greeting, which must agree with the certificate; a node that is no member is refused
-whatever it shows, and one that is not known here is heard for consensus only. Who has no certificate may join, and no
-more. A node of another region is known by the authority of its own, and reaches what regions share and nothing else.
-Everything is bounded: connections, strangers, the time for a greeting, the size of a frame. A stream that is not
-ours ends its connection, never the daemon.
+Nothing is served before the hello, which must match the certificate. A removed node is refused whatever certificate it
+presents, and a node not yet known here may send only Raft messages. A peer without a certificate may only join. A node
+of another region is authenticated by that region's CA and may use only the region protocol.
+
+The number of connections, the number of unauthenticated connections, the handshake time and the frame size are all
+limited. A malformed stream closes its connection and never stops the daemon.
 """
 
 import logging
@@ -48,11 +49,11 @@ from dwd.wire.region_messages import REGION_BODY_BYTES_MAX, JoinRegion, RegionAc
 
 _log = logging.getLogger("dwd")
 
-_GREETING_S_MAX: Final = 10.0  # hang up; TLS included
-_JOINING_S_MAX: Final = 120.0  # hang up; from the greeting of one that joins
-_JOINING_MAX: Final = 8  # the next takes the place of who asks for nothing, or is refused
-_TELL_S: Final = 60.0  # between two lines of the log about one peer's same fault
-_TOLD_MAX: Final = 256  # then all are told anew
+_GREETING_S_MAX: Final = 10.0  # handshake timeout, including TLS
+_JOINING_S_MAX: Final = 120.0  # timeout for a join, measured from its hello
+_JOINING_MAX: Final = 8  # a further join evicts an idle one, or is refused
+_TELL_S: Final = 60.0  # minimum interval between log lines for the same peer and error
+_TOLD_MAX: Final = 256  # entries in the log rate limiter, which is reset when full
 _HELLO_BYTES_MAX: Final = 4 * KIB
 _FRAME_BYTES_MAX: Final = MappingProxyType(  # body and payload
     {
@@ -67,13 +68,13 @@ _FRAME_BYTES_MAX: Final = MappingProxyType(  # body and payload
 
 @attrs.frozen
 class PeerServices:
-    """What a connection calls."""
+    """The services that a peer connection calls."""
 
     volume: VolumeId
     node: NodeId
-    is_member: Callable[[NodeId], bool]  # it was not removed
-    is_known: Callable[[NodeId], bool]  # it may ask for more than to be heard
-    appeared: Callable[[NodeId], None]  # a member has connected: it can be dialled
+    is_member: Callable[[NodeId], bool]  # the node has not been removed
+    is_known: Callable[[NodeId], bool]  # the node may send more than Raft messages
+    appeared: Callable[[NodeId], None]  # a member has connected, so it can be dialed
     hear: Callable[[Sequence[Message]], None]  # all messages of one socket read
     join: Callable[[JoinRequest], Awaitable[JoinAccepted]]
     join_region: Callable[[JoinRegion], Awaitable[RegionAccepted]]
@@ -87,22 +88,22 @@ class PeerServices:
 class _Connection:
     frames: PeerFrames
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
-    node: NodeId | None = None  # once it is greeted
-    place: Place | None = None  # of one that joins
+    node: NodeId | None = None  # set after the handshake
+    place: Place | None = None  # the slot of a joining peer
 
 
 class PeerGateway:
-    """All connections that other daemons have made."""
+    """The server for all inbound connections from other daemons."""
 
     def __init__(self, services: PeerServices) -> None:
         self._services = services
-        self._strangers: dict[_Connection, None] = {}  # the oldest first
+        self._strangers: dict[_Connection, None] = {}  # still in the handshake, oldest first
         self._greeted: dict[_Connection, Purpose] = {}
         self._joining = Places(_JOINING_MAX)
-        self._told: dict[tuple[str, str], float] = {}  # when a refusal was logged
+        self._told: dict[tuple[str, str], float] = {}  # when each refusal was last logged
 
     async def serve(self, listener: PeerListener) -> None:
-        """Serve whoever connects, until cancelled."""
+        """Accept and serve connections until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 stream = await listener.accept()
@@ -110,17 +111,17 @@ class PeerGateway:
 
     @property
     def connected(self) -> frozenset[NodeId]:
-        """The nodes that have connections here."""
+        """The nodes that have an inbound connection open."""
         return frozenset(one.node for one in self._greeted if one.node)
 
     def hang_up(self, node: NodeId) -> None:
-        """End all connections of a node: it was removed."""
+        """Close all connections from a node that has been removed."""
         for connection in self._greeted:
             if connection.node == node:
                 connection.scope.cancel()
 
     def hang_up_distrusted(self) -> None:
-        """End all connections whose other end showed a certificate of an authority that counts no more."""
+        """Close all connections whose certificate was issued by a CA that is no longer trusted."""
         for connection in self._greeted:
             if not connection.frames.stream.is_trusted:
                 connection.scope.cancel()
@@ -169,10 +170,10 @@ class PeerGateway:
                 with trio.move_on_after(_JOINING_S_MAX):
                     await self._serve_joining(frames, connection.place)
 
-    # -- The greeting --------------------------------------------------------------------------------------------------
+    # -- Handshake --
 
     async def _greet(self, connection: _Connection) -> PeerHello | None:
-        """Secure the connection and answer its hello; None: it is to end."""
+        """Perform the TLS handshake and reply to the hello. Return None if the connection should be closed."""
         frames = connection.frames
         stream = frames.stream
         try:
@@ -186,7 +187,9 @@ class PeerGateway:
             if hello.purpose is Purpose.JOIN:
                 connection.place = self._joining.take(connection.scope.cancel)
                 if connection.place is None:
-                    raise Overloaded(f"{_JOINING_MAX} nodes are joining here; try again in a minute")
+                    raise Overloaded(
+                        f"{_JOINING_MAX} nodes are already joining through this node; try again in a minute"
+                    )
         except Unreachable:
             return None
         except DwError as failure:
@@ -203,31 +206,33 @@ class PeerGateway:
         return hello
 
     def _checked(self, hello: PeerHello, stream: PeerStream) -> int:
-        """The protocol version to speak. Raises a Refusal: the connection is to end."""
+        """Validate the hello and return the protocol version to use. Raises a Refusal to reject the peer."""
         services = self._services
         protocol = agreed_protocol(hello)
         if hello.volume != services.volume:
-            raise VolumeMismatch(f"it wants volume {hello.volume.hex()}, which is not here")  # and no word of ours
+            raise VolumeMismatch(
+                f"the requested volume {hello.volume.hex()} is not served here"
+            )  # do not reveal our id
         is_elsewhere = stream.volume not in {None, services.volume}
         if is_elsewhere != (hello.purpose is Purpose.REGION):
-            raise NotTrusted("a node of another region may fetch what regions share, and nobody else may")
+            raise NotTrusted("nodes of other regions may use only the region protocol, and no other peer may use it")
         if hello.purpose is Purpose.REGION:
             _check_certificate(hello, stream)
             services.regions.known(stream.volume or services.volume)
         elif hello.purpose is not Purpose.JOIN:
             _check_certificate(hello, stream)
             if not services.is_member(hello.node):
-                raise NotAMember(f"node {hello.node} is not a member of this cluster any more")
+                raise NotAMember(f"node {hello.node} is no longer a member of this cluster")
             if hello.purpose is not Purpose.RAFT and not services.is_known(hello.node):
-                raise NotTrusted(f"node {hello.node} is not known here, or not yet: it is only heard")
+                raise NotTrusted(f"node {hello.node} is not known here yet; only its Raft messages are accepted")
         elif hello.node:
-            raise BadRequest(f"node {hello.node} wants to join, and has joined already")
+            raise BadRequest(f"node {hello.node} asked to join but has already joined")
         if len(self._greeted) >= PEER_CONNECTIONS_MAX:
-            raise Overloaded(f"{PEER_CONNECTIONS_MAX} connections are open here")
+            raise Overloaded(f"the limit of {PEER_CONNECTIONS_MAX} peer connections has been reached")
         return protocol
 
     def _tell_refusal(self, stream: PeerStream, failure: DwError) -> None:
-        """In the log; the same of one peer not more often than it can be read."""
+        """Log a refused connection, rate-limited per peer and error code."""
         who = f"node {stream.certified}" if stream.certified else stream.remote.partition(" port ")[0]
         about, now = (who, failure.code), trio.current_time()
         if now - self._told.get(about, -_TELL_S) < _TELL_S:
@@ -235,22 +240,22 @@ class PeerGateway:
         if len(self._told) >= _TOLD_MAX:
             self._told.clear()
         self._told[about] = now
-        _log.warning("a peer at %s is refused: %s", stream.remote, failure)
+        _log.warning("refused a connection from %s: %s", stream.remote, failure)
 
     async def _part(self, frames: PeerFrames) -> None:
-        """Let the other end read why, and hang up first."""
+        """Give the peer time to read the error and close the connection first."""
         frames.expect(_HELLO_BYTES_MAX)
         with trio.move_on_after(1.0):
             await frames.receive()
 
     def _reply(self, frames: PeerFrames, correlation: int, reply: PeerReply) -> None:
         frames.put(correlation, encode_peer(reply))
-        frames.flush(lambda: None)  # one that is broken is found by the next receive()
+        frames.flush(lambda: None)  # the next receive() detects a broken connection
 
-    # -- What the simplest are for -------------------------------------------------------------------------------------
+    # -- Raft and join connections --
 
     async def _hear(self, frames: PeerFrames, node: NodeId) -> None:
-        """Raft's messages: each is of the node at the other end, and for this one."""
+        """Receive Raft messages. Each must be from the authenticated peer and addressed to this node."""
         here = self._services.node
         while received := await frames.receive():
             try:
@@ -274,7 +279,7 @@ class PeerGateway:
                         case JoinRegion():
                             reply = await self._services.join_region(request)
                         case _:
-                            raise NotTrusted("without a certificate a node may only join")
+                            raise NotTrusted("a node without a certificate may only join")
                 except DwError as failure:
                     reply = failed(failure)
                 self._reply(frames, frame.correlation, reply)
@@ -282,10 +287,10 @@ class PeerGateway:
 
 
 def _check_certificate(hello: PeerHello, stream: PeerStream) -> None:
-    """Raises NotTrusted: what it showed does not say what the greeting says."""
+    """Raise NotTrusted unless the peer's certificate is trusted and matches its hello."""
     if stream.certified is None:
-        raise NotTrusted("it shows no certificate: without one it may only join")
+        raise NotTrusted("the peer presented no certificate, so it may only join")
     if not stream.is_trusted:
-        raise NotTrusted("the authority of its certificate has ceased to count since it called")
+        raise NotTrusted("the CA of the peer's certificate is no longer trusted")
     if stream.certified != hello.node:
-        raise NotTrusted(f"it calls itself node {hello.node}; its certificate says node {stream.certified}")
+        raise NotTrusted(f"the peer claims to be node {hello.node}, but its certificate is for node {stream.certified}")

@@ -1,8 +1,8 @@
-"""Who has one of so many places, and who makes room when all are taken. Decided here, without any I/O.
+"""A fixed pool of connection slots and its eviction policy. This module does no I/O.
 
-Rules: who is being served keeps its place. Else the longest silent makes room for a newcomer: first those that have
-never asked for anything, then those that wait between two requests. So a crowd that says nothing, or says it byte by
-byte, keeps nobody out.
+A connection keeps its slot while a request is being served. Otherwise the connection that has been idle longest is
+evicted for a new one: first those that never sent a request, then those between requests. Clients that send nothing, or
+send very slowly, therefore cannot lock others out.
 """
 
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from typing import Final
 
 
 class Place:
-    """What one connection has. Made by Places.take()."""
+    """The slot of one connection. Created by Places.take()."""
 
     def __init__(self, places: "Places", make_room: Callable[[], None]) -> None:
         self.make_room: Final = make_room
@@ -20,15 +20,15 @@ class Place:
         self._among[self] = None
 
     def hold(self) -> bool:
-        """Keep it from now on, for a whole request is there; False: somebody else was given it a moment ago."""
+        """Protect the slot from eviction while a request is served. Return False if it was already evicted."""
         return self._move(self._places.served)
 
     def rest(self) -> None:
-        """The request is answered: until the next, others may have the place."""
+        """Mark the connection idle, so that it may be evicted until its next request."""
         self._move(self._places.resting)
 
     def leave(self) -> None:
-        """Give it back, if that has not happened."""
+        """Release the slot. Does nothing if it is already released."""
         self._among.pop(self, None)
 
     def _move(self, among: "dict[Place, None]") -> bool:
@@ -41,16 +41,19 @@ class Place:
 
 
 class Places:
-    """So many, for connections of the same rights: nobody loses one to somebody who may do less."""
+    """A pool of slots for connections of equal privilege, so none is evicted by a less privileged one."""
 
     def __init__(self, places_max: int) -> None:
         self._places_max: Final = places_max
-        self.strangers: Final[dict[Place, None]] = {}  # the oldest first
-        self.resting: Final[dict[Place, None]] = {}  # the longest first
+        self.strangers: Final[dict[Place, None]] = {}  # no request yet, oldest first
+        self.resting: Final[dict[Place, None]] = {}  # between requests, longest idle first
         self.served: Final[dict[Place, None]] = {}
 
     def take(self, make_room: Callable[[], None]) -> Place | None:
-        """One for a newcomer, which is to end when its `make_room` is called; None: everybody is being served."""
+        """Allocate a slot, evicting an idle connection if needed. Return None if all slots are busy.
+
+        The new connection must close when its `make_room` callback is called.
+        """
         if len(self.strangers) + len(self.resting) + len(self.served) >= self._places_max:
             longest = next(chain(self.strangers, self.resting), None)
             if longest is None:

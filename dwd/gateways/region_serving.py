@@ -1,6 +1,6 @@
-"""Calls of another region: one connection, many at once, answered as they are done.
+"""The server for RPCs from another region: concurrent calls on one connection, answered as they complete.
 
-Rules: who calls is known by its certificate. What it may ask is in region_messages, and nothing else is even decoded.
+The caller is identified by its certificate. Only the requests in dwd.wire.region_messages are decoded.
 """
 
 from collections.abc import Awaitable, Callable
@@ -61,21 +61,21 @@ from dwd.wire.region_messages import (
     unpack_request,
 )
 
-_AT_ONCE_MAX: Final = 64  # of one connection: then no more is read
+_AT_ONCE_MAX: Final = 64  # concurrent calls per connection; reading then stops
 
 
 class Hold(Protocol):
-    """Wait until so many bytes may go to a region."""
+    """A bandwidth throttle for replies to a region."""
 
     async def __call__(self, region: RegionId, asked: int, count: int, *, of_files: bool) -> None:
-        """`asked`: bytes a second that it wants them at; 0: no bound."""
+        """Wait until `count` bytes may be sent. `asked` is the requested rate in bytes/s; 0 is unlimited."""
 
 
 @attrs.frozen
 class RegionServices:
-    """What a call reaches; each may raise a Refusal or a Fault, which the caller is told."""
+    """The handlers for region calls. A Refusal or Fault that one raises is returned to the caller."""
 
-    known: Callable[[VolumeId], RegionId]  # whose volume that is; raises NotTrusted, NotAMember
+    known: Callable[[VolumeId], RegionId]  # the region that owns a volume; raises NotTrusted, NotAMember
     feed: Callable[[RegionId, AskFeed], Awaitable[Feed]]
     segment: Callable[[FetchSegment], Awaitable[tuple[SegmentBytes, Buffer]]]
     files: Callable[[RegionId, FetchFiles], Awaitable[tuple[SegmentBytes, Buffer]]]
@@ -98,10 +98,10 @@ class RegionServices:
 
 
 class RegionServing:
-    """One connection."""
+    """The server side of one connection from another region."""
 
     def __init__(self, services: RegionServices, frames: PeerFrames, volume: VolumeId, protocol: int) -> None:
-        """`volume`: of who calls. Raises NotTrusted, NotAMember."""
+        """Identify the calling region by its `volume`. Raises NotTrusted, NotAMember."""
         self._services = services
         self._frames = frames
         self._volume = volume
@@ -109,7 +109,7 @@ class RegionServing:
         self._packs = protocol >= PACKED_SINCE
 
     async def run(self) -> None:
-        """Serve until the connection is over."""
+        """Serve until the connection closes."""
         at_once = trio.Semaphore(_AT_ONCE_MAX)
         async with trio.open_nursery() as nursery:
             while received := await self._frames.receive():
@@ -127,7 +127,7 @@ class RegionServing:
             check_region_request(request)
             if isinstance(request, AskFeed | FetchSegment | FetchFiles | AskSync | AskSubtrees):
                 asked = request.rate
-            self._services.known(self._volume)  # it may have been paused since it was let in
+            self._services.known(self._volume)  # the region may have been paused since it connected
             reply, payload = await self._perform(request)
         except DwError as failure:
             reply = failed(failure)
@@ -144,7 +144,7 @@ class RegionServing:
     async def _pack(self, body: bytes, payload: Buffer) -> bytes | None:
         if len(body) + len(payload) < PACKED_AT_ONCE_BYTES:
             return pack_reply(body, payload)
-        if not payload and not is_promising(body):  # bytes that go along: to ask takes less time than a thread does
+        if not payload and not is_promising(body):  # inline file data: this check is cheaper than a thread
             return None
         return await trio.to_thread.run_sync(pack_reply, body, payload)
 
@@ -156,12 +156,12 @@ class RegionServing:
             return unpack_request(request)
         return await trio.to_thread.run_sync(unpack_request, request)
 
-    async def _perform(self, request: RegionRequest) -> tuple[PeerReply, Buffer]:  # noqa: C901, PLR0911, PLR0912 - one line a request
+    async def _perform(self, request: RegionRequest) -> tuple[PeerReply, Buffer]:  # noqa: C901, PLR0911, PLR0912 - one case per request
         services = self._services
         match request:
             case AskFeed():
                 feed = await services.feed(self._region, request)
-                services.known(self._volume)  # or while its question waited
+                services.known(self._volume)  # the region may have been paused while the request waited
                 return feed, b""
             case FetchSegment():
                 return await services.segment(request)
@@ -198,7 +198,7 @@ class RegionServing:
                 return await services.leaves(request), b""
             case ConfirmRead():
                 confirmed = await services.confirm(self._region, request)
-                services.known(self._volume)  # who was paused meanwhile was not waited for
+                services.known(self._volume)  # a region that was paused meanwhile was not waited for
                 return confirmed, b""
             case _:
                 assert_never(request)

@@ -1,7 +1,7 @@
-"""The requests of one mount's connection as spans: those that came with a context, and those that were slow or failed.
+"""Spans for the requests of one mount connection: those that are traced, slow or failed.
 
-Rules: of each request its kind and when it came are kept until it is answered, and no more; an answer that POSIX has a
-number for is none that failed.
+Only the type and arrival time of a request are kept, until it is answered. An ordinary POSIX error, such as ENOENT,
+does not count as a failure.
 """
 
 import logging
@@ -17,25 +17,25 @@ from dwd.model.trace import TRACE, Active, derived_context, span_of, trace_of
 from dwd.services.watch.tracing import Tracing
 from dwd.wire import messages as wire
 
-_Begun: TypeAlias = tuple[type[wire.Request], float, bytes, Active | None]  # when, and the span that asked
+_Begun: TypeAlias = tuple[type[wire.Request], float, bytes, Active | None]  # type, arrival time, parent span, own span
 
 log = logging.getLogger(__name__)
 
 
 class RequestTraces:
-    """One for each connection."""
+    """The request tracer of one connection."""
 
     def __init__(self, tracing: Tracing, session: Callable[[], bytes]) -> None:
-        """`session`: of the mount, once it has one."""
+        """Create the tracer. `session` returns the mount's session id once it has one."""
         self._tracing = tracing
         self._session = session
         self._begun: dict[int, _Begun] = {}
-        self.traced = 0  # of them, how many came with a context
+        self.traced = 0  # pending requests that carry a trace context
         self._slow_s = tracing.slow_s
         self.is_on: Final = tracing.is_on
 
     def came(self, correlation: int, request: wire.Request, context: bytes) -> None:
-        """A request is here."""
+        """Record the arrival of a request."""
         if not context:
             self._begun[correlation] = (type(request), perf_counter(), b"", None)
             return
@@ -43,28 +43,28 @@ class RequestTraces:
         self._begun[correlation] = (type(request), perf_counter(), span_of(context), self._tracing.begin(context))
 
     def enter(self, correlation: int) -> Token[Active | None] | None:
-        """What is done until leave() is done for this request; None: it is not traced."""
+        """Make the request's span current until leave() is called. Return None if it is not traced."""
         begun = self._begun.get(correlation)
         return None if begun is None or begun[3] is None else TRACE.set(begun[3])
 
     def leave(self, token: Token[Active | None]) -> None:
-        """What is done from now on is not."""
+        """Restore the trace context that was current before enter()."""
         TRACE.reset(token)
 
     def failed(self, correlation: int, failure: DwError) -> wire.Failed:
-        """What to answer. This log and the mount's tell of a failure under one id, which is that of its trace."""
+        """Return the error reply. The daemon and the mount both log the failure under the request's trace id."""
         reply = failed(failure)
         if isinstance(failure, NamespaceRefusal):
             return reply
         active = self._begun[correlation][3] if correlation in self._begun else None
         request = (active.trace if active else trace_of(derived_context(self._session(), correlation))).hex()
         token = REQUEST_ID.set(request)
-        log.info("a request of a mount failed: %s", failure.code)
+        log.info("mount request failed: %s", failure.code)
         REQUEST_ID.reset(token)
         return wire.Failed(reply.code, reply.number, f"{reply.message} [request {request}]")
 
     def answered(self, correlation: int, reply: wire.Reply | wire.EntryRows | wire.Push) -> None:
-        """A request has its answer."""
+        """Record that a request was answered, and emit its span if it was traced, slow or failed."""
         begun = self._begun.pop(correlation, None)
         if begun is None:
             return

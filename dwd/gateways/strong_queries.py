@@ -1,7 +1,8 @@
-"""A mount's queries in realms of level Strong: made as any other, between two looks at what all regions have.
+"""Mount queries in realms at level Strong, which run between two checks against the other regions.
 
-They are not in the connection's hand while they wait for other regions, for that would hold up all else of the mount.
-Those of a realm that may be older here than `region_stale_reads_s` go the same way, mostly to be refused.
+While they wait for other regions they do not count against the connection's in-flight limits, which would stall the
+whole mount. Queries in a realm whose local copy may be older than `region_stale_reads_s` take the same path and are
+usually refused.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,14 +22,14 @@ from dwd.services.regions.strong_reads import StrongReads
 from dwd.wire import messages as wire
 
 Answer: TypeAlias = wire.Reply | wire.EntryRows | wire.Push
-_WAITING_MAX: Final = 256  # refuse; a mount has at most 100 requests of the kernel in hand
-_WAITING_BYTES_MAX: Final = 128 * MIB  # refuse; that they bring or will bring
+_WAITING_MAX: Final = 256  # further queries are refused; a mount has at most 100 kernel requests in flight
+_WAITING_BYTES_MAX: Final = 128 * MIB  # limit on the payloads of waiting queries
 _OF_NAMES: Final = (wire.Lookup, wire.ReadDirectory, wire.ReadHashes)
 
 
 @attrs.define(eq=False)
 class _Held:
-    """An answer that is not given yet."""
+    """A reply that is held back until the read is confirmed."""
 
     made: trio.Event = attrs.field(factory=trio.Event)
     message: Answer = attrs.field(factory=wire.Acknowledged)
@@ -37,32 +38,35 @@ class _Held:
 
 @attrs.define(eq=False)
 class StrongQueries:
-    """Those of one connection."""
+    """The strong queries of one connection."""
 
     reads: StrongReads
     recent: RecentReads
     answer: Callable[[int, Answer, Buffer], None]
     refuse: Callable[[int, DwError], None]
-    until_room: Callable[[], Awaitable[None]]  # in the connection's hand
-    held: dict[int, _Held] = attrs.field(factory=dict, init=False)  # by correlation: their answers come to hold()
+    until_room: Callable[[], Awaitable[None]]  # waits until the connection is below its in-flight limits
+    held: dict[int, _Held] = attrs.field(factory=dict, init=False)  # by correlation id; replies go to hold()
     _count: int = attrs.field(default=0, init=False)
     _bytes: int = attrs.field(default=0, init=False)
 
     def realm_of(self, correlation: int, request: wire.Request) -> RealmId | None:
-        """Of a query that is one of these, unless it is being made: it comes again if a lease was in its way."""
+        """Return the realm of a query that must take this path, or None.
+
+        A query that is already running returns None: it is dispatched again after a lease has blocked it.
+        """
         about = QUERIES.get(type(request))
         if about is None or correlation in self.held:
             return None
         number = about(request)
         realm = self.reads.realm_of(number)
         if realm is not None or (number == ROOT and not isinstance(request, _OF_NAMES)):
-            return realm  # the root itself is told however old it is: mounting and unmounting look at it
+            return realm  # the root inode may be stale, because mounting and unmounting need it
         return self.recent.realm_of(number)
 
     def admit(
         self, correlation: int, query: wire.Request, realm: RealmId, dispatch: Callable[[], None]
     ) -> Callable[[], Awaitable[None]]:
-        """The task that has it made by `dispatch`, and answers it. Raises Overloaded."""
+        """Return a task function that runs the query through `dispatch` and replies. Raises Overloaded."""
 
         async def task() -> None:
             try:
@@ -74,7 +78,7 @@ class StrongQueries:
                 self._bytes -= brings(query)
 
         if self._count >= _WAITING_MAX or self._bytes + brings(query) > _WAITING_BYTES_MAX:
-            raise Overloaded(f"{self._count} reads of this mount wait for other regions; try again later")
+            raise Overloaded(f"{self._count} reads from this mount are waiting for other regions; try again later")
         self._count += 1
         self._bytes += brings(query)
         return task
@@ -86,13 +90,13 @@ class StrongQueries:
             held = self.held.setdefault(correlation, _Held())
             try:
                 dispatch()
-            except DwError as failure:  # that something is not there is read, too
+            except DwError as failure:  # a negative result is also a read, and must be confirmed
                 self.hold(correlation, failed(failure), b"")
             await held.made.wait()
         self.answer(correlation, held.message, held.payload)
 
     def hold(self, correlation: int, message: Answer, payload: Buffer) -> None:
-        """One of them has been made."""
+        """Store a query's reply until the read is confirmed."""
         held = self.held.pop(correlation)
         held.message, held.payload = message, payload
         held.made.set()

@@ -1,7 +1,7 @@
-"""Reports on a terminal: tables for people, made from the report's own fields; one JSON object for scripts.
+"""Rendering of admin responses: tables for terminals, or one JSON object for scripts.
 
-Rules: no verb has a rendering of its own; units come from the fields (dwd.wire.reports). Where a table would be too
-wide each field has a line. Nothing that a file is called can reach the terminal as a control character or as markup.
+No command has its own renderer; layout and units come from the response's fields (dwd.wire.reports). A table that would
+be too wide is printed with one field per line. File names never reach the terminal as control characters or markup.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -22,8 +22,8 @@ from dwd.model.units import KIB
 from dwd.wire.admin import Failed, Progress
 from dwd.wire.reports import Report
 
-_PIPE_COLUMNS: Final = 100_000  # no line of a pipe is folded
-_LINES_MAX: Final = 2  # of a row of a table on a terminal
+_PIPE_COLUMNS: Final = 100_000  # never wrap lines written to a pipe
+_LINES_MAX: Final = 2  # terminal lines per table row
 _INDENT: Final = "  "
 _BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _MINUTE_S: Final = 60
@@ -51,12 +51,12 @@ _STYLES: Final = {
 
 class _Console(Console):
     def on_broken_pipe(self) -> None:
-        """Leave it to the command: rich would end the process with 1, which says findings."""
+        """Propagate the error. By default rich exits with status 1, which here means that problems were found."""
         raise BrokenPipeError
 
 
 def console(*, stderr: bool = False) -> Console:
-    """A console of this process, which folds lines only on a terminal."""
+    """Return a console that wraps lines only on a terminal."""
     terminal = _Console(stderr=stderr, markup=False, highlight=False, emoji=False, soft_wrap=False)
     if not terminal.is_terminal:
         terminal.width = _PIPE_COLUMNS
@@ -64,17 +64,17 @@ def console(*, stderr: bool = False) -> Console:
 
 
 def report_json(report: Report) -> str:
-    """One object on one line."""
+    """Return a response as a single-line JSON object."""
     return msgspec.json.encode(report).decode()
 
 
 def print_report(to: Console, report: Report) -> None:
-    """Show a report to a person."""
+    """Print a response in human-readable form."""
     _print_struct(to, report, "")
 
 
 def confirm(to: Console, question: str) -> bool:
-    """Ask the person who sits there; only a typed yes is one."""
+    """Ask for confirmation. Return True only if the user types "yes"."""
     to.print(Text(shown_text(question)))
     try:
         return input().strip().lower() == "yes"
@@ -83,21 +83,21 @@ def confirm(to: Console, question: str) -> bool:
 
 
 def print_failure(to: Console, program: str, failure: Failed) -> None:
-    """Show an error to a person: what happened, then what to do."""
+    """Print an error, followed by its remedy."""
     to.print(Text(f"{program}: {shown_text(failure.message)} [{failure.code}]"))
     if failure.remedy:
         to.print(Text(f"{_INDENT}{shown_text(failure.remedy)}"))
 
 
 def print_warnings(to: Console, problems: Iterable[str]) -> None:
-    """Tell a person what is wrong although it works: a line each."""
+    """Print one warning line for each problem."""
     for problem in problems:
         to.print(Text(f"warning: {shown_text(problem)}"))
 
 
 @contextmanager
 def progress_bar(to: Console, title: str) -> Iterator[Callable[[Progress], None]]:
-    """A bar while a long call runs, if anybody sits there; what it gives takes the progress."""
+    """Show a progress bar if the console is a terminal. Yields a callback that takes progress updates."""
     if not to.is_terminal:
         yield lambda _: None
         return
@@ -123,7 +123,7 @@ def _print_struct(to: Console, value: msgspec.Struct, indent: str) -> None:
             _print_struct(to, field, indent + _INDENT)
         elif isinstance(field, tuple):
             _print_rows(to, name if field else f"{name:<{width}}", field, indent)
-        elif isinstance(field, dict):  # of numbers or texts by name
+        elif isinstance(field, dict):  # maps names to numbers or strings
             _print_rows(to, name, tuple(f"{key} = {_cell(item, None)}" for key, item in sorted(field.items())), indent)
         else:
             to.print(Text(f"{indent}{name:<{width}}  ").append_text(_cell(field, units.get(name))))
@@ -151,13 +151,13 @@ def _cells(struct: msgspec.Struct, units: Mapping[str, str]) -> list[Text]:
 
 
 def _is_cramped(to: Console, table: Table) -> bool:
-    """Whether a terminal would break words, or give a row more than two lines or so."""
+    """Return whether the terminal would break words or need more than about two lines per row."""
     needed = Measurement.get(to, to.options.update(max_width=_PIPE_COLUMNS), table)
     return needed.minimum > to.width or needed.maximum > _LINES_MAX * to.width
 
 
 def _one_by_one(structs: Iterable[msgspec.Struct], units: Mapping[str, str], indent: str) -> Table:
-    """Each field on a line of its own, and an empty line behind each struct."""
+    """Lay out one field per line, with a blank line after each struct."""
     lines = Table.grid(padding=(0, 2, 0, 0))
     for struct in structs:
         for field, cell in zip(struct.__struct_fields__, _cells(struct, units), strict=True):
@@ -167,7 +167,7 @@ def _one_by_one(structs: Iterable[msgspec.Struct], units: Mapping[str, str], ind
 
 
 def _units(struct: type[msgspec.Struct]) -> dict[str, str]:
-    """The unit of each field that has one."""
+    """Return the unit of each field that has one."""
     found: dict[str, str] = {}
     for field in msgspec.structs.fields(struct):
         info = msgspec.inspect.type_info(field.type)
@@ -177,7 +177,7 @@ def _units(struct: type[msgspec.Struct]) -> dict[str, str]:
     return found
 
 
-def _cell(value: object, unit: str | None) -> Text:  # noqa: PLR0911 - one line a type
+def _cell(value: object, unit: str | None) -> Text:  # noqa: PLR0911 - one case per type
     if unit is not None and isinstance(value, int | float):
         return Text(_QUANTITIES[unit](value))
     if value is None:
@@ -195,13 +195,13 @@ def _cell(value: object, unit: str | None) -> Text:  # noqa: PLR0911 - one line 
 
 
 def _in_a_line(struct: msgspec.Struct) -> Text:
-    """One that is a field of a row."""
+    """Format a nested struct as a single table cell."""
     cells = zip(struct.__struct_fields__, _cells(struct, _units(type(struct))), strict=True)
     return Text(", ").join(Text(f"{field} ").append_text(cell) for field, cell in cells)
 
 
 def shown_bytes(value: float) -> str:
-    """In the unit that fits."""
+    """Format a byte count with a suitable binary unit."""
     for unit in _BYTE_UNITS[:-1]:
         if abs(value) < KIB:
             return f"{value:.0f} {unit}" if unit == "B" else f"{value:.1f} {unit}"
@@ -210,7 +210,7 @@ def shown_bytes(value: float) -> str:
 
 
 def shown_duration(seconds: float) -> str:
-    """In the two largest units."""
+    """Format a duration in its two largest units."""
     whole = int(seconds)
     if whole < _MINUTE_S:
         return f"{seconds:.1f} s"

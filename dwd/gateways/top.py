@@ -1,7 +1,7 @@
-"""`dwd top`: what the page of a node shows, on a terminal: once, or as it changes until somebody types q.
+"""`dwd top`: a node's overview in the terminal, printed once or refreshed until the user types q.
 
-Rules: as wide and as high as the terminal is; what is wrong comes first, and what does not fit is counted. Names are
-shown escaped (dwd.model.shown), never as markup.
+The display adapts to the terminal size. Problems come first, and rows that do not fit are counted. Names are escaped
+(dwd.model.shown) and never interpreted as markup.
 """
 
 import select
@@ -29,15 +29,15 @@ _STYLES: Final = {"ok": "green", "info": "", "warning": "yellow", "error": "bold
 _LEVELS: Final = " ▁▂▃▄▅▆▇█"
 _BAR: Final = 24
 _SAMPLES_MAX: Final = 720
-_BESIDE_CHARTS: Final = 30  # columns of names and numbers
-_LINES_LEAST: Final = 3  # of the table of bricks, however low the terminal
+_BESIDE_CHARTS: Final = 30  # columns reserved for labels and values
+_LINES_LEAST: Final = 3  # minimum rows of the brick table
 _MS: Final = 0.001
 
 Ask = Callable[[float], OverviewReport | Failed]
 
 
 def watch(screen: Console, ask: Ask) -> Failed | None:
-    """Show it until somebody has seen enough; or why it cannot be shown any more."""
+    """Refresh the display until the user quits. Return the error if a refresh fails."""
     samples = Samples()
     with _keys() as typed, Live(console=screen, screen=True, auto_refresh=False, redirect_stderr=False) as live:
         while True:
@@ -53,7 +53,7 @@ def watch(screen: Console, ask: Ask) -> Failed | None:
 
 
 def shown(report: OverviewReport, width: int, height: int | None) -> RenderableType:
-    """All of it; `height`: of the terminal, None if it may be as long as it likes."""
+    """Render the overview. `height` is the terminal height, or None for no limit."""
     work = list(_work(report))
     parts: list[RenderableType] = [
         _head(report),
@@ -83,7 +83,7 @@ def shown(report: OverviewReport, width: int, height: int | None) -> RenderableT
 
 def _head(report: OverviewReport) -> Text:
     name = shown_text(report.name) or f"node {report.node}"
-    leads = ", leads" if report.leads and report.nodes else ""
+    leads = ", leader" if report.leads and report.nodes else ""
     return Text.assemble(
         (name, "bold"),
         f"  volume {report.volume[:8]}  {report.state}, up for {shown_duration(report.uptime)}{leads}  ",
@@ -113,20 +113,24 @@ def _figures(report: OverviewReport) -> Table:
     share = space.used / space.total if space.total else 0.0
     full = "" if forecast.full_in is None else f", full in {shown_duration(forecast.full_in)}"
     room = f"{share:.0%} of {shown_bytes(space.total)}{full}"
-    table.add_row("room", Text.assemble(_bar(share), f" {room}"))
+    table.add_row("capacity", Text.assemble(_bar(share), f" {room}"))
     whole = report.protection_now == report.protection
-    wanted = f", new data may lose {report.margin} bricks" if whole else f" (wanted: {shown_text(report.protection)})"
+    wanted = (
+        f", new data tolerates {report.margin} brick failures"
+        if whole
+        else f" (configured: {shown_text(report.protection)})"
+    )
     table.add_row("protection", f"{shown_text(report.protection_now)}{wanted}")
     if report.repair is None:
-        table.add_row("repair", "the node that leads knows")
+        table.add_row("repair", "available on the leader only")
         return table
     healing, scrub = report.repair.healing, report.repair.scrub
     left = f", {shown_bytes(healing.bytes_left)} left" if healing.bytes_left else ""
-    segments = f", {healing.degraded} segments degraded, {healing.zero_margin} at the edge, {healing.lost} lost"
+    segments = f", {healing.degraded} segments degraded, {healing.zero_margin} without redundancy, {healing.lost} lost"
     table.add_row("repair", f"{healing.state}{segments if healing.degraded or healing.lost else ''}{left}")
     total = scrub.bytes_read + scrub.bytes_left
     running = Text.assemble(_bar(scrub.bytes_read / total if total else 0.0), f" {shown_bytes(scrub.bytes_left)} left")
-    table.add_row("scrub", running if scrub.running else Text(f"waiting, {scrub.damaged} damaged shards found last"))
+    table.add_row("scrub", running if scrub.running else Text(f"idle, last pass found {scrub.damaged} damaged shards"))
     return table
 
 
@@ -138,7 +142,7 @@ def _work(report: OverviewReport) -> Iterator[Text]:
         for drain in report.repair.draining:
             yield Text(f"draining brick {drain.brick}: {shown_bytes(drain.bytes_left)} left")
         if report.repair.balancing:
-            yield Text(f"balancing: {shown_bytes(report.repair.balancing)} left")
+            yield Text(f"rebalancing: {shown_bytes(report.repair.balancing)} left")
 
 
 def _charts(samples: Samples, width: int) -> Table:
@@ -149,9 +153,9 @@ def _charts(samples: Samples, width: int) -> Table:
         ("read", samples.read, _rate),
         ("written", samples.written, _rate),
         ("requests", samples.operations, _each_second),
-        ("slowest reads", samples.read_slowest, _latency),
-        ("slowest writes", samples.write_slowest, _latency),
-        ("slowest others", samples.name_slowest, _latency),
+        ("p99 read", samples.read_slowest, _latency),
+        ("p99 write", samples.write_slowest, _latency),
+        ("p99 other", samples.name_slowest, _latency),
         ("background", samples.background, _rate),
     )
     for name, column, show in columns:
@@ -164,7 +168,7 @@ def _charts(samples: Samples, width: int) -> Table:
 
 def _bricks(report: OverviewReport, lines: int) -> Table:
     table = Table(box=None, pad_edge=False, header_style="dim")
-    for name in ("brick", "where", "state", "standing", "used"):
+    for name in ("brick", "where", "state", "admin state", "used"):
         table.add_column(name, overflow="ellipsis", no_wrap=True)
     for brick in report.bricks[:lines]:
         state = Text(brick.state, style="green" if brick.state == "online" else _STYLES["warning"])
@@ -174,11 +178,11 @@ def _bricks(report: OverviewReport, lines: int) -> Table:
 
 def _nodes(report: OverviewReport) -> Table:
     table = Table(box=None, pad_edge=False, header_style="dim")
-    for name in ("node", "address", "part", "link", "standing", "lag"):
+    for name in ("node", "address", "role", "link", "admin state", "lag"):
         table.add_column(name, overflow="ellipsis", no_wrap=True)
     for node in report.nodes:
         heard = node.connected or node.id == report.node
-        link = Text("heard" if heard else "silent", style="green" if heard else _STYLES["error"])
+        link = Text("connected" if heard else "offline", style="green" if heard else _STYLES["error"])
         lag = "-" if node.lag is None else str(node.lag)
         table.add_row(Text(shown_text(node.name)), Text(shown_text(node.address)), node.role, link, node.standing, lag)
     return table
@@ -186,7 +190,7 @@ def _nodes(report: OverviewReport) -> Table:
 
 def _regions(report: OverviewReport) -> Table:
     table = Table(box=None, pad_edge=False, header_style="dim")
-    for name in ("region", "state", "not crossed yet", "data", "changes"):
+    for name in ("region", "state", "lag", "data", "changes"):
         table.add_column(name, overflow="ellipsis", no_wrap=True)
     for region in report.regions:
         style = _STYLES["error"] if region.state == "away" else "green" if region.state == "active" else "yellow"
@@ -211,7 +215,7 @@ def _bar(share: float, width: int = _BAR) -> Text:
 
 
 def _line(column: Gaps, width: int) -> Text:
-    """The last values, a character each; a blank where there is none."""
+    """Return a sparkline of the latest values, with a blank for each missing value."""
     values = column[-max(0, width) :]
     most = max((value for value in values if value is not None), default=0.0) or 1.0
     last = len(_LEVELS) - 1
@@ -241,7 +245,7 @@ def _joined(before: Samples, new: Samples) -> Samples:
 
 @contextmanager
 def _keys() -> Iterator[Callable[[float], str]]:
-    """What waits for a key for a while; empty: none came, or nobody can type."""
+    """Yield a function that waits for a key press. It returns "" on timeout or if stdin is not a terminal."""
     if not sys.stdin.isatty():
         yield lambda seconds: _pressed([], seconds)
         return

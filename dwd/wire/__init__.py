@@ -1,1 +1,1 @@
-"""The published protocol: what mounts and the command line say to a daemon, without sockets."""
+"""The public protocols between a daemon and its mounts, peers and command line. This package does no I/O."""

@@ -1,8 +1,8 @@
-"""The admin protocol: a Call in one frame; any number of Progress frames and one Result or Failed back.
+"""The admin protocol: one Call frame, then any number of Progress frames and one Result or Failed.
 
-A connection carries many calls, one after the other. Replies have the correlation of their call.
-Arguments and results are msgpack maps of the verb's own types (verbs.py), here still raw: a call
-whose verb is unknown or whose arguments are wrong can be answered.
+A connection carries calls sequentially, and replies carry the correlation id of their call. Arguments and results are
+msgpack maps of the command's own types (dwd.wire.verbs). They stay undecoded at this layer, so that a call with an
+unknown command or invalid arguments can still get an error reply.
 """
 
 from typing import Final, TypeAlias, TypeVar
@@ -21,27 +21,27 @@ from dwd.wire.verb import AnyVerb, AuditClass, Request, Verb
 
 ADMIN_PROTOCOL: Final = 1
 SOCKET_NAME: Final = "dwd.sock"
-CALL_BYTES_MAX: Final = 16 * KIB  # drop the connection
-ANSWER_BYTES_MAX: Final = FRAME_BODY_BYTES_MAX  # refuse: reply-too-large
+CALL_BYTES_MAX: Final = 16 * KIB  # a larger call drops the connection
+ANSWER_BYTES_MAX: Final = FRAME_BODY_BYTES_MAX  # a larger reply fails with reply-too-large
 
 RequestT = TypeVar("RequestT", bound=Request)
 ReportT = TypeVar("ReportT", bound=Report)
 
 
 class UnknownVerb(BadRequest):
-    """The daemon does not know this verb."""
+    """The daemon does not support this admin command."""
 
     code = "unknown-verb"
 
 
 class ReplyTooLarge(Refusal):
-    """The answer does not fit in a frame."""
+    """The reply does not fit in a frame."""
 
     code = "reply-too-large"
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Do this."""
+    """A request to run an admin command."""
 
     protocol: int
     verb: str
@@ -49,7 +49,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, tag=32):
-    """How far a call has come; total 0: not known. Sent again unchanged as a sign of life."""
+    """The progress of a call; `total` is 0 if unknown. Also resent unchanged as a keepalive."""
 
     done: int
     total: int
@@ -58,13 +58,13 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, tag=32):
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, tag=33):
-    """The verb's report."""
+    """The response of a successful admin command."""
 
     report: msgspec.Raw
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag=34):
-    """The call was refused (nothing changed) or met a fault."""
+    """An error reply: the call was refused (nothing changed) or hit a fault."""
 
     code: str
     message: str
@@ -77,7 +77,7 @@ Answer: TypeAlias = Progress | Result | Failed
 
 @attrs.frozen
 class Peer:
-    """Who is at the other end of a unix socket, as the kernel says it."""
+    """The credentials of a Unix socket peer, as reported by the kernel."""
 
     pid: int
     uid: int
@@ -85,7 +85,7 @@ class Peer:
 
 
 class AuditRecord(msgspec.Struct, frozen=True, array_like=True):
-    """One call, whatever became of it. `outcome` is "ok", an error code, "hung-up" or "interrupted"."""
+    """The audit log entry for one call. `outcome` is "ok", an error code, "hung-up" or "interrupted"."""
 
     time_ns: int
     uid: int
@@ -101,10 +101,10 @@ _answer_decoder: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answe
 
 
 def encode_call(verb: AnyVerb, request: Request) -> bytes:
-    """The body of a call.
+    """Encode a call as a frame body.
 
     Raises:
-        BadRequest: a text or number in it cannot be sent: bytes that are no UTF-8, say, which a shell passes on.
+        BadRequest: a string or number cannot be encoded, such as non-UTF-8 bytes passed by a shell.
     """
     try:
         arguments = _encoder.encode(request)
@@ -114,22 +114,22 @@ def encode_call(verb: AnyVerb, request: Request) -> bytes:
 
 
 def decode_call(body: bytes) -> Call:
-    """Read a call.
+    """Decode a call.
 
     Raises:
-        BadRequest: it is none, or of another protocol.
+        BadRequest: the call is malformed or uses another protocol version.
     """
     try:
         call = _call_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a call: {error}") from error
+        raise BadRequest(f"malformed admin call: {error}") from error
     if call.protocol != ADMIN_PROTOCOL:
-        raise BadRequest(f"the call speaks admin protocol {call.protocol}, this daemon {ADMIN_PROTOCOL}")
+        raise BadRequest(f"the client uses admin protocol {call.protocol}, but this daemon uses {ADMIN_PROTOCOL}")
     return call
 
 
 def decode_arguments(verb: Verb[RequestT, Report], arguments: msgspec.Raw) -> RequestT:
-    """Read the request of a verb.
+    """Decode the arguments of an admin command.
 
     Raises:
         BadRequest: a field is unknown, missing or of the wrong type.
@@ -141,39 +141,39 @@ def decode_arguments(verb: Verb[RequestT, Report], arguments: msgspec.Raw) -> Re
 
 
 def decode_report(verb: Verb[Request, ReportT], raw: msgspec.Raw) -> ReportT:
-    """Read the report of a verb. Fields of a newer daemon are passed over.
+    """Decode the response of an admin command, ignoring fields added by a newer daemon.
 
     Raises:
-        BadRequest: it is none.
+        BadRequest: the response is malformed.
     """
     try:
         return msgspec.msgpack.decode(raw, type=verb.report)
     except UNDECODABLE as error:
-        raise BadRequest(f"{verb.name}: not its report: {error}") from error
+        raise BadRequest(f"{verb.name}: malformed response: {error}") from error
 
 
 def encode_answer(answer: Answer) -> bytes:
-    """The body of an answer."""
+    """Encode a reply as a frame body."""
     return _encoder.encode(answer)
 
 
 def decode_answer(body: bytes) -> Answer:
-    """Read an answer.
+    """Decode a reply.
 
     Raises:
-        BadRequest: it is none.
+        BadRequest: the reply is malformed.
     """
     try:
         return _answer_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not an answer: {error}") from error
+        raise BadRequest(f"malformed admin reply: {error}") from error
 
 
 def failed(error: DwError) -> Failed:
-    """An error as it is shown and sent."""
+    """Convert an error to a reply, adding the remedy for its code."""
     return Failed(error.code, shown_error(error), REMEDIES.get(error.code, ""), isinstance(error, Fault))
 
 
 def result(report: Report) -> Result:
-    """A report as it is sent."""
+    """Wrap a command's response in a reply."""
     return Result(msgspec.Raw(_encoder.encode(report)))

@@ -1,6 +1,6 @@
-"""The rules that ship with the program: an alert for each code of dwd health, and some for what no code says.
+"""The bundled Prometheus alerting rules: one for each health code, and some based on other metrics.
 
-Rules: as values, made from the registries of metrics and codes; in_yaml() writes them as Prometheus reads them.
+The rules are built from the metric and health code registries; in_yaml() renders the rules file.
 """
 
 import json
@@ -15,7 +15,7 @@ from dwd.wire import metrics_node as node
 from dwd.wire.expressions import RULE
 from dwd.wire.health import CODES, HealthCode, Severity
 
-_LAG_ENTRIES: Final = 100_000  # a follower this far behind is given a snapshot
+_LAG_ENTRIES: Final = 100_000  # a follower this far behind is sent a snapshot
 _SLOW_S: Final = 1.0
 _SYNC_S: Final = 0.2
 _SILENT_S: Final = 300
@@ -26,11 +26,11 @@ _WAITS: Final = {Severity.INFO: "1h", Severity.WARNING: "15m", Severity.ERROR: "
 
 @attrs.frozen
 class Alert:
-    """One rule."""
+    """One alerting rule."""
 
     name: str
     expression: str
-    wait: str  # so long it must hold
+    wait: str  # how long the condition must hold
     severity: str
     summary: str
     description: str
@@ -52,43 +52,46 @@ def _others() -> Iterator[Alert]:
     forecast = f"predict_linear({RULE.now(node.VOLUME_AVAILABLE)}[6h], {_FORECAST_S}) < 0"
     yield Alert(
         *("DwfsVolumeFillsUp", forecast, "1h", "warning"),
-        *("the volume is full within four days, as it fills now", "Delete files, or `dwd brick add FOLDER`."),
+        *(
+            "at the current growth rate the volume will be full within four days",
+            "Delete files, or add capacity with `dwd brick add FOLDER`.",
+        ),
     )
     yield Alert(
         *("DwfsMetadataRoomLow", f"{RULE.now(node.METADATA_FREE)} < {GIB}", "15m", "warning"),
-        *("the device of a data folder has less than 1 GiB left", "Free room on it."),
+        *("the device holding a data directory has less than 1 GiB free", "Free up space on that device."),
     )
     yield Alert(
         *("DwfsFollowerBehind", f"{RULE.now(node.RAFT_LAG)} > {_LAG_ENTRIES}", "15m", "warning"),
-        "node {{ $labels.node }} is far behind in the log",
-        "See its disk and its network: `dwd node ls`.",
+        "node {{ $labels.node }} is far behind the leader's log",
+        "Check the node's disk and network; see `dwd node ls`.",
     )
     syncs = RULE.quantile(0.99, node.WAL_SYNC_SECONDS, ("instance",))
     yield Alert(
         *("DwfsLogDiskSlow", f"{syncs} > {_SYNC_S:g}", "15m", "warning"),
-        "one sync of the log in a hundred takes long on {{ $labels.instance }}: fsync and changes wait for it",
-        "Put the data folder on a quicker disk, or take from that disk what else uses it.",
+        "p99 WAL sync latency is high on {{ $labels.instance }}, which delays fsync and metadata changes",
+        "Move the data directory to a faster disk, or move other workloads off that disk.",
     )
     yield Alert(
         *("DwfsOperationsFail", f"{RULE.rate(mount.FUSE_ERRORS, ('instance', 'operation'))} > 0", "5m", "critical"),
-        "{{ $labels.operation }} fails on mounts of {{ $labels.instance }}",
-        "See `dwd health detail`, and dwfs.log in the data folder.",
+        "{{ $labels.operation }} operations are failing on mounts of {{ $labels.instance }}",
+        "See `dwd health detail`, and dwfs.log in the data directory.",
     )
     slow = RULE.quantile(0.99, mount.FUSE_SECONDS, ("instance", "operation"))
     yield Alert(
         *("DwfsOperationsSlow", f"{slow} > {_SLOW_S:g}", "15m", "warning"),
-        "one {{ $labels.operation }} in a hundred takes more than a second on {{ $labels.instance }}",
-        "See which brick is slow: `dwd brick ls`.",
+        "p99 latency of {{ $labels.operation }} is above one second on {{ $labels.instance }}",
+        "Check for a slow brick with `dwd brick ls`.",
     )
     yield Alert(
         *("DwfsMountSilent", f"time() - {RULE.now(mount.MOUNT_REPORTED)} > {_SILENT_S}", "5m", "warning"),
-        "the mount at {{ $labels.mount }} says nothing of itself any more",
-        "See whether it answers; dwfs.log in the data folder has what it said.",
+        "the mount at {{ $labels.mount }} has stopped reporting metrics",
+        "Check whether the mount responds, and see dwfs.log in the data directory.",
     )
     yield Alert(
         *("DwfsNothingMeasured", f"absent({RULE.now(node.BUILD_INFO)})", "5m", "critical"),
-        "no node gives its figures",
-        "See whether the daemons run, and whether Prometheus has their addresses: `dwd status --json`.",
+        "no node is reporting metrics",
+        "Check that the daemons are running and that Prometheus scrapes the addresses in `dwd status --json`.",
     )
 
 
@@ -96,12 +99,12 @@ ALERTS: Final = (*(_of_code(code) for code in CODES.values()), *_others())
 
 
 def in_yaml() -> str:
-    """The rules file."""
+    """Return the contents of the Prometheus rules file."""
     return "\n".join(_lines()) + "\n"
 
 
 def _lines() -> Iterator[str]:
-    yield "# Made by `dwd metrics write` from the program's own registries; to change it, add a file of your own."
+    yield "# Generated by `dwd metrics write`. Do not edit; put your own rules in a separate file."
     yield from ("groups:", "  - name: dwfs", "    rules:")
     for alert in ALERTS:
         yield f"      - alert: {alert.name}"

@@ -1,8 +1,8 @@
-"""Messages about the bricks of another node, on connections of their own; one request at a time on each.
+"""The protocol for accessing another node's bricks, with one request at a time per dedicated connection.
 
-Rules: bytes of shards travel as payload. A shard that is written carries its own checksums, and bytes that were read
-the XXH3-64 of what was verified at the disk: whoever receives them checks. A request names the brick and its uuid, so
-that none is performed on another brick that took its number. Any may be answered by PeerFailed.
+Shard data travels as the frame payload, and the receiver verifies it. A written shard carries its own checksums; a read
+reply carries the XXH3-64 of the data that was verified on disk. Each request names both the brick id and its uuid, so
+it cannot run on a different brick that took over the id. Any request may get a PeerFailed reply.
 """
 
 from typing import Final, TypeAlias
@@ -17,21 +17,21 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.units import KIB
 from dwd.wire.peer_messages import PeerDone, PeerFailed, Traced, checked_context
 
-NAMES_MAX: Final = 4096  # of shards in one ShardNames
-IMAGE_BYTES_MAX: Final = HEADER_BYTES + SEGMENT_BYTES_MAX  # of a shard: the whole segment where it has no others
+NAMES_MAX: Final = 4096  # shards per ShardNames reply
+IMAGE_BYTES_MAX: Final = HEADER_BYTES + SEGMENT_BYTES_MAX  # largest shard: a header and a whole segment
 BRICK_BODY_BYTES_MAX: Final = 128 * KIB
-ASIDE_SINCE: Final = 7  # version of the protocol: SetAside, ListAside, TakeBack
+ASIDE_SINCE: Final = 7  # first protocol version with SetAside, ListAside and TakeBack
 
 
 class ProbeBrick(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Whether the brick is there -> PeerDone."""
+    """Check that the brick is available. Reply: PeerDone."""
 
     brick: BrickId
     uuid: bytes
 
 
 class WriteShard(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Store a shard, whose image is the payload -> PeerDone, when it is durable."""
+    """Store the shard in the payload. Reply: PeerDone, once it is durable."""
 
     brick: BrickId
     uuid: bytes
@@ -40,7 +40,7 @@ class WriteShard(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class ReadShard(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A verified range of a shard's body -> ShardBytes."""
+    """Read and verify a range of a shard's body. Reply: ShardBytes."""
 
     brick: BrickId
     uuid: bytes
@@ -51,7 +51,7 @@ class ReadShard(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class ReadBody(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """All of a shard's body, verified, which has this length -> ShardBytes."""
+    """Read and verify a shard's whole body, which must be `length` bytes. Reply: ShardBytes."""
 
     brick: BrickId
     uuid: bytes
@@ -61,7 +61,7 @@ class ReadBody(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class VerifyShard(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Read all of a shard where it lies, and check it -> PeerDone."""
+    """Verify a whole shard on the node that stores it. Reply: PeerDone."""
 
     brick: BrickId
     uuid: bytes
@@ -70,7 +70,7 @@ class VerifyShard(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class RemoveShard(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Delete a shard -> PeerDone."""
+    """Delete a shard. Reply: PeerDone."""
 
     brick: BrickId
     uuid: bytes
@@ -79,21 +79,21 @@ class RemoveShard(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class ListShards(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Every shard -> ShardNames, as many as it takes."""
+    """List all shards. Reply: one or more ShardNames."""
 
     brick: BrickId
     uuid: bytes
 
 
 class AskSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """The room of its device -> RoomThere."""
+    """Get the capacity and free space of the brick's device. Reply: RoomThere."""
 
     brick: BrickId
     uuid: bytes
 
 
 class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Keep a shard out of sight for a grace, or delete it if there is no room for that -> PeerDone."""
+    """Quarantine a shard for a grace period, or delete it if there is no space for that. Reply: PeerDone."""
 
     brick: BrickId
     uuid: bytes
@@ -102,14 +102,14 @@ class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class ListAside(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """What was set aside -> ShardNames, as many as it takes."""
+    """List the quarantined shards. Reply: one or more ShardNames."""
 
     brick: BrickId
     uuid: bytes
 
 
 class TakeBack(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Let a shard that was set aside count again, if it is of the segment with this digest -> TakenBack."""
+    """Restore a quarantined shard if it belongs to the segment with this digest. Reply: TakenBack."""
 
     brick: BrickId
     uuid: bytes
@@ -134,20 +134,20 @@ BrickRequest: TypeAlias = (
 
 
 class ShardBytes(msgspec.Struct, frozen=True, array_like=True, tag=64):
-    """The payload is the bytes, and this their XXH3-64."""
+    """Shard data, in the payload, with its XXH3-64 checksum."""
 
     checksum: int
 
 
 class ShardNames(msgspec.Struct, frozen=True, array_like=True, tag=65):
-    """Some of the shards; `complete` when nothing follows."""
+    """One page of a shard listing; `complete` marks the last."""
 
     names: tuple[tuple[SegmentId, ShardIndex], ...]
     complete: bool
 
 
 class RoomThere(msgspec.Struct, frozen=True, array_like=True, tag=66):
-    """Bytes of a device, which has this number among its node's."""
+    """The capacity and free bytes of a device, and the number that identifies it on its node."""
 
     total: int
     free: int
@@ -155,7 +155,7 @@ class RoomThere(msgspec.Struct, frozen=True, array_like=True, tag=66):
 
 
 class TakenBack(msgspec.Struct, frozen=True, array_like=True, tag=67):
-    """Whether the shard was kept, and is in its place again."""
+    """Whether the shard was found in quarantine and restored."""
 
     is_back: bool
 
@@ -169,32 +169,32 @@ _reply_decoder: Final[msgspec.msgpack.Decoder[BrickReply]] = msgspec.msgpack.Dec
 
 
 def encode_brick(message: BrickRequest | BrickReply) -> bytes:
-    """The body of a frame."""
+    """Encode a message as a frame body."""
     return _encoder.encode(message)
 
 
 def decode_brick_request(body: bytes) -> BrickRequest:
-    """Read a request. Raises BadRequest: it is none."""
+    """Decode a brick request. Raises BadRequest if it is malformed."""
     try:
         return _request_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a request to a brick: {error}") from error
+        raise BadRequest(f"malformed brick request: {error}") from error
 
 
 def decode_traced_brick_request(body: bytes) -> tuple[BrickRequest, bytes]:
-    """Read a request, and the context that it came with; empty: it is not traced. Raises BadRequest: it is none."""
+    """Decode a brick request and its trace context (empty if untraced). Raises BadRequest if malformed."""
     try:
         message = _traced_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a request to a brick: {error}") from error
+        raise BadRequest(f"malformed brick request: {error}") from error
     if isinstance(message, Traced):
         return decode_brick_request(bytes(message.request)), checked_context(message)
     return message, b""
 
 
 def decode_brick_reply(body: bytes) -> BrickReply:
-    """Read a reply. Raises BadRequest: it is none."""
+    """Decode a brick reply. Raises BadRequest if it is malformed."""
     try:
         return _reply_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a brick's reply: {error}") from error
+        raise BadRequest(f"malformed brick reply: {error}") from error

@@ -1,7 +1,7 @@
-"""What a mount's request may say: checked before anything is looked up or logged.
+"""Validation of mount requests, done before anything is looked up or logged.
 
-Rules: a request that passes cannot make a key, a record or a command that its format has no room for, so a mount can
-break no invariant behind it. What POSIX has an errno for is left to the namespace. Pure.
+A valid request cannot produce a key, record or command that overflows its format, so a mount cannot violate an
+invariant further in. Errors that have a POSIX errno are left to the namespace. These functions are pure.
 """
 
 import errno
@@ -57,12 +57,12 @@ from dwd.wire.metric import SECONDS_BOUNDS
 from dwd.wire.mount_figures import MountFigures
 
 _SESSION_BYTES: Final = 16
-_OPERATIONS_MAX: Final = 64  # a newer mount may count more of them than we know
-SPANS_MAX: Final = 256  # of one message
-_SPAN_CHARACTERS_MAX: Final = 128  # of a name, a code, a fact
+_OPERATIONS_MAX: Final = 64  # a newer mount may report operations unknown to this version
+SPANS_MAX: Final = 256  # per message
+_SPAN_CHARACTERS_MAX: Final = 128  # per span name, error code or attribute
 _FACTS_MAX: Final = 16
 _BUCKETS: Final = len(SECONDS_BOUNDS) + 1
-_NUMBER_MAX: Final = (1 << 63) - 1  # of inodes, cookies, requests and device numbers
+_NUMBER_MAX: Final = (1 << 63) - 1  # for inodes, cookies, request numbers and device numbers
 _OWNER_MAX: Final = (1 << 32) - 1
 _MODE_MAX: Final = 0o177777
 _MASKED_MAX: Final = 0o777
@@ -70,10 +70,10 @@ _TIME_LEAST, _TIME_MAX = -(1 << 63), (1 << 63) - 1  # ns
 
 
 def check_request(request: Request) -> None:
-    """Whether every number, and every length, is one that can be. Stores have more to them: check_store().
+    """Check that every number and length in a request is in range. A Store also needs check_store().
 
     Raises:
-        BadRequest: it is not.
+        BadRequest: a value is out of range.
     """
     match request:  # the most frequent first
         case Mutate():
@@ -101,7 +101,7 @@ def check_request(request: Request) -> None:
         case Spans():
             _check_spans(request)
         case _:
-            pass  # they carry nothing that is looked up in the store
+            pass  # the other requests carry nothing that is looked up in the store
 
 
 def _within(what: str, value: int | None, least: int, most: int) -> None:
@@ -112,17 +112,17 @@ def _within(what: str, value: int | None, least: int, most: int) -> None:
 def _short(*fields: bytes) -> None:
     for field in fields:
         if len(field) > REQUEST_FIELD_BYTES_MAX:
-            raise BadRequest(f"bytes of a field: {len(field)} is not between 0 and {REQUEST_FIELD_BYTES_MAX}")
+            raise BadRequest(f"field length {len(field)} is not between 0 and {REQUEST_FIELD_BYTES_MAX}")
 
 
 def _check_hello(hello: Hello) -> None:
     if len(hello.session) != _SESSION_BYTES:
-        raise BadRequest(f"a session id has {_SESSION_BYTES} bytes")
-    _within("characters of the label:", len(hello.label), 0, LABEL_CHARACTERS_MAX)
+        raise BadRequest(f"a session id must be {_SESSION_BYTES} bytes")
+    _within("label length", len(hello.label), 0, LABEL_CHARACTERS_MAX)
 
 
 def _check_measured(request: Measured) -> None:
-    """The figures of a page that everybody reads: finite, not below 0, and no more of them than there can be."""
+    """Check that reported metrics are finite, non-negative and limited in number, since they are published."""
     _within("operations:", len(request.operations), 0, _OPERATIONS_MAX)
     for times in request.operations:
         _within("buckets:", len(times.counts), _BUCKETS, _BUCKETS)
@@ -139,13 +139,13 @@ def _check_measured(request: Measured) -> None:
 
 
 def _check_spans(request: Spans) -> None:
-    """What a collector is told in our name: no more, and no longer, than there can be."""
+    """Check the number and size of spans, which the daemon exports on the mount's behalf."""
     _within("spans:", len(request.spans), 0, SPANS_MAX)
     _within("dropped", request.dropped, 0, _NUMBER_MAX)
     for span in request.spans:
-        _within("bytes of a trace:", len(span.trace), TRACE_BYTES, TRACE_BYTES)
-        _within("bytes of a span:", len(span.id), SPAN_BYTES, SPAN_BYTES)
-        _within("bytes of a parent:", len(span.parent or span.id), SPAN_BYTES, SPAN_BYTES)
+        _within("trace id length", len(span.trace), TRACE_BYTES, TRACE_BYTES)
+        _within("span id length", len(span.id), SPAN_BYTES, SPAN_BYTES)
+        _within("parent span id length", len(span.parent or span.id), SPAN_BYTES, SPAN_BYTES)
         _within("kind", span.kind, SpanKind.INTERNAL, SpanKind.CLIENT)
         _within("time", span.begun_ns, 0, _NUMBER_MAX)
         _within("time", span.ended_ns, 0, _NUMBER_MAX)
@@ -156,7 +156,7 @@ def _check_spans(request: Spans) -> None:
 
 def _check_seconds(seconds: float) -> None:
     if not 0.0 <= seconds < math.inf:
-        raise BadRequest(f"{seconds} is no time that anything takes")
+        raise BadRequest(f"{seconds} is not a valid duration")
 
 
 def _check_numbered(request: Mutate | Store) -> None:
@@ -164,8 +164,8 @@ def _check_numbered(request: Mutate | Store) -> None:
     _within("answered", request.answered, 0, _NUMBER_MAX)
 
 
-def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case a change
-    """Whether every number, and every length, of a change is one that can be. Raises BadRequest."""
+def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case per change
+    """Check that every number and length in a mutation is in range. Raises BadRequest."""
     match operation:
         case MakeNode():
             _check_make(operation)
@@ -190,7 +190,7 @@ def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case a cha
             _check_place(number, name)
         case TakeNumbers(number=number, count=count):
             _within("inode", number, 0, _NUMBER_MAX)
-            _within("inode numbers:", count, 1, INODE_NUMBERS_LENT_MAX)
+            _within("inode number count", count, 1, INODE_NUMBERS_LENT_MAX)
         case TakeLease() | ReturnLeases():
             _check_leases(operation)
 
@@ -200,7 +200,7 @@ def _check_leases(operation: TakeLease | ReturnLeases) -> None:
         _within("leases:", len(operation.ids), 0, LEASE_IDS_MAX)
         return
     _within("inodes:", len(operation.numbers), 1, LEASE_INODES_MAX)
-    _within("inode numbers:", operation.count, 0, INODE_NUMBERS_LENT_MAX)
+    _within("inode number count", operation.count, 0, INODE_NUMBERS_LENT_MAX)
     for number in (operation.first, *operation.numbers):
         _within("inode", number, 0, _NUMBER_MAX)
 
@@ -231,17 +231,17 @@ def _check_attributes(change: SetAttributes) -> None:
 
 
 def check_store(request: Store, length: int) -> None:
-    """Whether ranges and inline bytes are what a Store with a payload of `length` bytes may carry.
+    """Check the ranges and inline data of a Store whose payload is `length` bytes.
 
     Raises:
-        BadRequest: they are not.
+        BadRequest: they are invalid.
         NamespaceRefusal: EFBIG.
     """
-    _within("bytes of payload:", length, 0, SEGMENT_BYTES_MAX)
-    _within("ranges, inline pieces and files:", sum(map(_weight, request.files)), 0, 2 * SEGMENT_RANGES_MAX)
+    _within("payload length", length, 0, SEGMENT_BYTES_MAX)
+    _within("count of ranges, inline pieces and files", sum(map(_weight, request.files)), 0, 2 * SEGMENT_RANGES_MAX)
     _within("ranges:", sum(len(file.ranges) for file in request.files), 0, SEGMENT_RANGES_MAX)
     inline = sum(len(data) for file in request.files for _, data in file.inline)
-    _within("inline bytes:", inline, 0, INLINE_BYTES_MAX)
+    _within("inline data length", inline, 0, INLINE_BYTES_MAX)
     for file in request.files:
         check_file(file)
     _check_ranges([(at, size) for file in request.files for _, size, at in file.ranges], length)
@@ -252,24 +252,27 @@ def _weight(file: FileData) -> int:
 
 
 def check_file(file: FileData) -> None:
-    """Whether what a file gains is in bounds. Raises BadRequest, NamespaceRefusal(EFBIG)."""
+    """Check that the data stored to one file is in range. Raises BadRequest, NamespaceRefusal(EFBIG)."""
     _within("inode", file.number, 0, _NUMBER_MAX)
     _within("mtime", file.mtime, _TIME_LEAST, _TIME_MAX)
     _within("atime", file.atime, _TIME_LEAST, _TIME_MAX)
     pieces = [(offset, size) for offset, size, _ in file.ranges] + [(offset, len(data)) for offset, data in file.inline]
     for offset, size in pieces:
         if offset < 0 or size <= 0:
-            raise BadRequest(f"{size} bytes at {offset} are no range of a file")
+            raise BadRequest(f"invalid file range: {size} bytes at offset {offset}")
         if offset + size > FILE_BYTES_MAX:
             raise NamespaceRefusal(errno.EFBIG)
 
 
 def _check_ranges(ranges: list[tuple[int, int]], length: int) -> None:
-    """Each in the payload, and no byte of it in two: a segment's living bytes are counted by range (invariant N3)."""
+    """Check that ranges lie within the payload and do not overlap.
+
+    A segment's live bytes are counted per range (invariant N3).
+    """
     ranges.sort()
     for at, size in ranges:
         if at < 0 or at + size > length:
-            raise BadRequest(f"a range of {size} bytes at {at} is not in the payload of {length}")
+            raise BadRequest(f"a range of {size} bytes at offset {at} is outside the payload of {length} bytes")
     for (at, size), (following, _) in pairwise(ranges):
         if at + size > following:
-            raise BadRequest(f"two ranges share byte {following} of the payload")
+            raise BadRequest(f"two ranges overlap at byte {following} of the payload")

@@ -1,6 +1,6 @@
-"""The dashboards that ship with the program, as Grafana reads them; made from the registry of metrics.
+"""The bundled Grafana dashboards, built from the metric registry.
 
-Rules: a dashboard is rows of panels, a panel is questions to Prometheus (expressions.py); as_json() lays them out.
+A dashboard consists of rows of panels, and a panel of PromQL queries (dwd.wire.expressions). as_json() lays them out.
 """
 
 import json
@@ -16,16 +16,16 @@ from dwd.wire.metric import Metric
 
 Json: TypeAlias = "str | int | float | bool | Sequence[Json] | Mapping[str, Json] | None"
 
-_WIDTH: Final = 24  # of a row, in Grafana's units
+_WIDTH: Final = 24  # row width in Grafana grid units
 _HEIGHT: Final = 8
 _SCHEMA: Final = 39
 _SOURCE: Final[Json] = {"type": "prometheus", "uid": "${datasource}"}
-_BYTES, _RATE, _SECONDS, _PER_S, _COUNT = "bytes", "Bps", "s", "ops", "short"  # Grafana's names of units
+_BYTES, _RATE, _SECONDS, _PER_S, _COUNT = "bytes", "Bps", "s", "ops", "short"  # Grafana unit ids
 
 
 @attrs.frozen
 class Question:
-    """One expression, and what its lines are called."""
+    """A PromQL expression and its legend format."""
 
     expression: str
     legend: str
@@ -33,7 +33,7 @@ class Question:
 
 @attrs.frozen
 class Panel:
-    """One chart, or (`stat`) the figures of now."""
+    """A time series chart or, with `stat`, a display of current values."""
 
     title: str
     unit: str
@@ -43,7 +43,7 @@ class Panel:
 
 @attrs.frozen
 class Dashboard:
-    """One page."""
+    """One Grafana dashboard."""
 
     uid: str
     title: str
@@ -51,22 +51,22 @@ class Dashboard:
 
 
 def _now(title: str, unit: str, *metrics: Metric, stat: bool = False) -> Panel:
-    """What gauges are, each of them a line for each of its series."""
+    """Return a panel of gauges, with one line per series."""
     return Panel(title, unit, tuple(Question(BOARD.now(one), _legend(one)) for one in metrics), stat=stat)
 
 
 def _rates(title: str, unit: str, *metrics: Metric) -> Panel:
-    """How fast counters rise on each node."""
+    """Return a panel of per-node counter rates."""
     return Panel(title, unit, tuple(Question(BOARD.rate(one, ("instance",)), _legend(one)) for one in metrics))
 
 
 def _quantiles(metric: Metric) -> tuple[Question, ...]:
-    """What half of all, and nearly all, are below."""
+    """Return queries for the 50th, 90th and 99th percentiles of a histogram."""
     return tuple(Question(BOARD.quantile(part, metric), f"{part:.0%}") for part in (0.5, 0.9, 0.99))
 
 
 def _legend(metric: Metric) -> str:
-    """The words of its name, then where."""
+    """Return a legend format: the words of the metric name, followed by its labels."""
     words = metric.family.removeprefix("dwfs_").replace("_", " ")
     labels = [label.name for label in metric.labels] if metric.kind.value == "gauge" else []
     return " ".join((words, *(f"{{{{{name}}}}}" for name in ("instance", *labels))))
@@ -80,15 +80,21 @@ OVERVIEW: Final = Dashboard(
             "Health",
             (
                 _now("Findings by severity", _COUNT, node.FINDINGS, stat=True),
-                Panel("What is wrong", _COUNT, (Question(f"{BOARD.now(node.FINDING)} > 0", "{{code}} {{instance}}"),)),
-                _now("Who leads", _COUNT, node.RAFT_HAS_LEADER, node.RAFT_LEADERLESS, node.NODE_HEARD),
+                Panel(
+                    "Active health codes",
+                    _COUNT,
+                    (Question(f"{BOARD.now(node.FINDING)} > 0", "{{code}} {{instance}}"),),
+                ),
+                _now(
+                    "Leader and node connectivity", _COUNT, node.RAFT_HAS_LEADER, node.RAFT_LEADERLESS, node.NODE_HEARD
+                ),
             ),
         ),
         (
             "Capacity",
             (
-                _now("Room for files", _BYTES, node.VOLUME_SIZE, node.VOLUME_USED, node.VOLUME_AVAILABLE),
-                _now("Room on bricks", _BYTES, node.BRICK_FREE),
+                _now("Volume capacity", _BYTES, node.VOLUME_SIZE, node.VOLUME_USED, node.VOLUME_AVAILABLE),
+                _now("Free space by brick", _BYTES, node.BRICK_FREE),
                 _now("Metadata", _BYTES, node.METADATA_FREE, node.WAL_SIZE, node.VOLUME_INLINE),
                 _now("Files", _COUNT, node.VOLUME_INODES, node.ORPHANS),
             ),
@@ -98,12 +104,12 @@ OVERVIEW: Final = Dashboard(
             (
                 _now("Bricks", _COUNT, node.BRICKS, node.BRICKS_STANDING),
                 _now(
-                    "Segments that are not as they should be",
+                    "Unhealthy segments",
                     _COUNT,
                     *(node.SEGMENTS_DEGRADED, node.SEGMENTS_ZERO_MARGIN, node.SEGMENTS_LOST, node.SEGMENTS_DAMAGED),
                     *(node.SEGMENTS_AT_FALLBACK, node.SHARDS_HOMELESS),
                 ),
-                _now("Left to heal and to scrub", _BYTES, node.HEALING_LEFT, node.SCRUB_LEFT),
+                _now("Heal and scrub backlog", _BYTES, node.HEALING_LEFT, node.SCRUB_LEFT),
                 _rates("Background work", _RATE, node.BACKGROUND_BYTES, node.SHARD_REBUILT, node.REPACKED),
             ),
         ),
@@ -117,7 +123,7 @@ PERFORMANCE: Final = Dashboard(
             "Mounts",
             (
                 Panel(
-                    "Requests of the kernel",
+                    "FUSE requests",
                     _PER_S,
                     (Question(BOARD.calls(mount.FUSE_SECONDS, ("operation",)), "{{operation}}"),),
                 ),
@@ -127,13 +133,13 @@ PERFORMANCE: Final = Dashboard(
                     _quantiles(mount.FUSE_SECONDS),
                 ),
                 Panel(
-                    "Latency by operation, 99 in 100",
+                    "p99 latency by operation",
                     _SECONDS,
                     (Question(BOARD.quantile(0.99, mount.FUSE_SECONDS, ("operation",)), "{{operation}}"),),
                 ),
                 _rates("Throughput", _RATE, mount.FUSE_READ, mount.FUSE_WRITTEN),
                 _rates("Failures", _PER_S, mount.FUSE_ERRORS),
-                _now("Not stored yet", _BYTES, mount.MOUNT_DIRTY),
+                _now("Dirty data", _BYTES, mount.MOUNT_DIRTY),
                 _now("Mounts", _COUNT, node.MOUNTS, node.MOUNTS_EXCLUSIVE, mount.MOUNT_WAITING),
             ),
         ),
@@ -143,50 +149,50 @@ PERFORMANCE: Final = Dashboard(
                 _rates("Bytes", _RATE, node.SEGMENT_READ, node.SEGMENT_WRITTEN),
                 _rates("Segments", _PER_S, node.SEGMENT_READS, node.SEGMENTS_WRITTEN),
                 _rates(
-                    "Reading around trouble",
+                    "Degraded and hedged reads",
                     _PER_S,
                     *(node.SEGMENT_COMPUTED, node.HEDGES, node.HEDGES_WON, node.SHARDS_DAMAGED, node.SHARDS_MISSING),
                 ),
                 Panel(
                     "Brick faults", _PER_S, (Question(BOARD.rate(node.BRICK_FAULTS, ("brick",)), "brick {{brick}}"),)
                 ),
-                _now("Latency of bricks", _SECONDS, node.BRICK_LATENCY),
-                _rates("Threads at work on erasure code", _COUNT, node.ENCODING_SECONDS, node.DECODING_SECONDS),
+                _now("Brick latency", _SECONDS, node.BRICK_LATENCY),
+                _rates("Busy erasure coding threads", _COUNT, node.ENCODING_SECONDS, node.DECODING_SECONDS),
             ),
         ),
         (
             "Leases and caches",
             (
                 Panel(
-                    "What mounts remember",
+                    "Mount cache lookups",
                     _PER_S,
                     (Question(BOARD.rate(mount.CACHE_LOOKUPS, ("cache", "result")), "{{cache}}: {{result}}"),),
                 ),
                 Panel(
-                    "Reads that may miss nothing",
+                    "Linearizable reads",
                     _PER_S,
                     (Question(BOARD.rate(node.FRESH_READS, ("by",)), "{{by}}"),),
                 ),
-                _rates("Leases taken back", _PER_S, node.LEASE_RECALLS),
+                _rates("Lease recalls", _PER_S, node.LEASE_RECALLS),
             ),
         ),
         (
             "Regions",
             (
-                _now("Not crossed yet for", _SECONDS, node.GEO_LAG),
-                _now("Data not crossed yet", _BYTES, node.GEO_LAG_BYTES),
-                _now("Changes not crossed yet", _COUNT, node.GEO_LAG_COMMANDS),
-                _now("Regions that answer", _COUNT, node.GEO_HEARD),
+                _now("Replication lag", _SECONDS, node.GEO_LAG),
+                _now("Data awaiting replication", _BYTES, node.GEO_LAG_BYTES),
+                _now("Changes awaiting replication", _COUNT, node.GEO_LAG_COMMANDS),
+                _now("Reachable regions", _COUNT, node.GEO_HEARD),
             ),
         ),
         (
             "Log and state store",
             (
                 _rates("Log", _PER_S, node.WAL_RECORDS, node.WAL_SYNCS, node.WAL_BARRIERS),
-                Panel("Syncs of the log", _SECONDS, _quantiles(node.WAL_SYNC_SECONDS)),
-                _now("Followers behind by", _COUNT, node.RAFT_LAG),
-                _now("State store, in memory", _BYTES, node.STORE_PENDING, node.STORE_CACHED),
-                _rates("State store, file", _PER_S, node.STORE_READS, node.STORE_FLUSHED),
+                Panel("WAL sync latency", _SECONDS, _quantiles(node.WAL_SYNC_SECONDS)),
+                _now("Follower lag (entries)", _COUNT, node.RAFT_LAG),
+                _now("State store memory", _BYTES, node.STORE_PENDING, node.STORE_CACHED),
+                _rates("State store disk I/O", _PER_S, node.STORE_READS, node.STORE_FLUSHED),
             ),
         ),
     ),
@@ -195,7 +201,7 @@ DASHBOARDS: Final = (OVERVIEW, PERFORMANCE)
 
 
 def as_json(dashboard: Dashboard) -> str:
-    """The file that Grafana imports, or is provisioned with."""
+    """Return a dashboard as JSON for import into Grafana or for provisioning."""
     content: Json = {
         "uid": dashboard.uid,
         "title": dashboard.title,
@@ -230,7 +236,7 @@ def _variables() -> Iterator[Json]:
 
 
 def _panels(dashboard: Dashboard) -> Iterator[Json]:
-    """Row by row, two or three beside each other."""
+    """Yield the panels row by row, two or three across."""
     top = number = 0
     for title, panels in dashboard.rows:
         number += 1

@@ -1,4 +1,4 @@
-"""Refusals and Faults on their way between daemons: the code says which class it is, at either end."""
+"""Transport of Refusals and Faults between daemons. The error code identifies the exception class."""
 
 from types import MappingProxyType
 from typing import Final
@@ -17,7 +17,7 @@ _CLASSES: Final = MappingProxyType(
 
 
 def failed(failure: DwError) -> PeerFailed:
-    """What to tell of a failure. A system error behind it goes along: it says whether a disk is to blame."""
+    """Convert an error to a reply. Any underlying errno is included, since it shows whether a disk failed."""
     number = 0
     if isinstance(failure, NamespaceRefusal):
         number = failure.number
@@ -27,7 +27,7 @@ def failed(failure: DwError) -> PeerFailed:
 
 
 def revived(failed: PeerFailed) -> DwError:
-    """The failure that was told of; one of a newer daemon's kinds is a Fault."""
+    """Rebuild the exception from an error reply. An unknown code from a newer daemon becomes a Fault."""
     if failed.code == NamespaceRefusal.code:
         return NamespaceRefusal(failed.number)
     kind = _CLASSES.get(failed.code)

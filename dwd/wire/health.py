@@ -1,8 +1,8 @@
-"""What can be wrong with a node or its volume: a registry of codes, each with its severity and what to do.
+"""The registry of health codes, each with its severity, summary and remedy.
 
-Rules: a code is public and never changes meaning; scripts, alerts and mutes name it. To add one: a value here, in
-CODES, and its row in docs/OPERATIONS.md, which a test compares. CODES has what brings others about before them: a
-person reads of the disk that is missing before what it has led to.
+Codes are public and never change meaning, because scripts, alerts and mutes refer to them. To add one, define it here,
+list it in CODES and add its row to docs/OPERATIONS.md, which a test checks. CODES lists causes before their effects, so
+that an operator sees a missing disk before the problems it leads to.
 """
 
 from enum import StrEnum
@@ -13,16 +13,16 @@ import attrs
 
 
 class Severity(StrEnum):
-    """How bad it is."""
+    """The severity of a health code."""
 
-    INFO = "info"  # nothing is to be done
-    WARNING = "warning"  # everything works, and something is to be done
-    ERROR = "error"  # something does not work now
+    INFO = "info"  # no action is needed
+    WARNING = "warning"  # everything works, but action is needed
+    ERROR = "error"  # something is not working
 
 
 @attrs.frozen
 class HealthCode:
-    """One thing that can be wrong."""
+    """One kind of health problem."""
 
     name: str
     severity: Severity
@@ -32,13 +32,13 @@ class HealthCode:
 
 @attrs.frozen
 class Symptom:
-    """That it is so now: of what, in which words, and how many things it stands for."""
+    """A current occurrence of a health code, with its subject, description and number of affected items."""
 
     code: HealthCode
     subject: str
     text: str
     count: int = 1
-    unnamed: str = ""  # the same without what files are called, for the log; empty: the text names none
+    unnamed: str = ""  # the text without file names, for the log; empty if the text has none
 
 
 def _code(name: str, severity: Severity, summary: str, remedy: str) -> HealthCode:
@@ -46,145 +46,154 @@ def _code(name: str, severity: Severity, summary: str, remedy: str) -> HealthCod
 
 
 NO_LEADER: Final = _code(
-    "NO_LEADER", Severity.ERROR, "no node leads: what changes something waits",
-    "Bring back the nodes that are away; `dwd node ls` names them.",
+    "NO_LEADER", Severity.ERROR, "the cluster has no leader: changes are blocked",
+    "Bring the offline nodes back; `dwd node ls` lists them.",
 )  # fmt: skip
 NODE_REMOVED: Final = _code(
     "NODE_REMOVED", Severity.ERROR, "this node was removed from its cluster",
-    "Nothing is served here any more: `dwd join` takes an empty folder in.",
+    "This node no longer serves the volume. To rejoin, run `dwd join` with an empty data directory.",
 )  # fmt: skip
 NODE_RECOVERING: Final = _code(
-    "NODE_RECOVERING", Severity.WARNING, "a node has lost part of its log, and does not vote until it has it again",
-    "Nothing while a node leads: it gets it from there; see to the disk. If nobody leads because most voters say this, "
-    "put back `wal` and `store` of one of them as they were before the damage.",
+    "NODE_RECOVERING", Severity.WARNING, "a node has lost part of its log and cannot vote until it recovers",
+    "Check the node's disk. If there is a leader, the node recovers from it automatically. If there is no leader "
+    "because a majority of voters report this, restore `wal` and `store` on one of them to their state before "
+    "the damage.",
 )  # fmt: skip
 NODE_UNREACHABLE: Final = _code(
-    "NODE_UNREACHABLE", Severity.WARNING, "another node cannot be reached",
-    "See whether it runs (`dwd status` there) and whether the network leads to it.",
+    "NODE_UNREACHABLE", Severity.WARNING, "another node is unreachable",
+    "Check that the node is running (`dwd status` on that node) and reachable over the network.",
 )  # fmt: skip
 REPLICAS_DIFFER: Final = _code(
-    "REPLICAS_DIFFER", Severity.ERROR, "a node made something else of the log than others",
-    "A bug, or memory that fails: keep its log, test its memory, remove the node and join it anew.",
+    "REPLICAS_DIFFER", Severity.ERROR, "a node's metadata has diverged from the other replicas",
+    "The cause is a bug or faulty memory. Keep the node's log, test its memory, then remove the node and join it "
+    "again.",
 )  # fmt: skip
 SNAPSHOT_FAILED: Final = _code(
-    "SNAPSHOT_FAILED", Severity.WARNING, "the metadata could not be copied, so the log grows",
-    "See to the disk of the data folder; it is tried again.",
+    "SNAPSHOT_FAILED", Severity.WARNING, "a metadata snapshot failed, so the log keeps growing",
+    "Check the disk that holds the data directory. The snapshot is retried automatically.",
 )  # fmt: skip
 CLOCK_SKEW: Final = _code(
-    "CLOCK_SKEW", Severity.WARNING, "this machine's clock is not that of the leader",
-    "Set the clocks of all nodes by NTP.",
+    "CLOCK_SKEW", Severity.WARNING, "this node's clock differs from the leader's",
+    "Synchronize the clocks of all nodes with NTP.",
 )  # fmt: skip
 ROTATION_WAITS: Final = _code(
-    "ROTATION_WAITS", Severity.WARNING, "the change of the cluster's authority waits for a node",
-    "Bring the node back, or `dwd node remove` it; `dwd ca status` says how it stands.",
+    "ROTATION_WAITS", Severity.WARNING, "the CA rotation is waiting for a node",
+    "Bring the node back, or remove it with `dwd node remove`; `dwd ca status` shows the progress.",
 )  # fmt: skip
 REGION_AWAY: Final = _code(
-    "REGION_AWAY", Severity.WARNING, "nothing comes from another region",
-    "See whether its nodes run and can be reached; `dwd region ls` says why. If it is lost: `dwd region promote`.",
+    "REGION_AWAY", Severity.WARNING, "another region is unreachable",
+    "Check that its nodes are running and reachable; `dwd region ls` shows the cause. If the region is lost, run "
+    "`dwd region promote`.",
 )  # fmt: skip
 REGION_REMOVED: Final = _code(
-    "REGION_REMOVED", Severity.ERROR, "this region seems to have been removed from its group",
-    "Ask `dwd region ls` in another region. If so: `dwd region promote` here, then `dwd region remove --force` each.",
+    "REGION_REMOVED", Severity.ERROR, "this region appears to have been removed from its group",
+    "Confirm with `dwd region ls` in another region. If it was removed, run `dwd region promote` here, then `dwd "
+    "region remove --force` for each other region.",
 )  # fmt: skip
 REGION_LAGS: Final = _code(
-    "REGION_LAGS", Severity.WARNING, "what was changed in one region has not come to another for a while",
-    "`dwd region ls` says how much it is; see to the link, and to the room there.",
+    "REGION_LAGS", Severity.WARNING, "replication between regions is lagging",
+    "`dwd region ls` shows the lag. Check the network link and the free space in the receiving region.",
 )  # fmt: skip
 REGION_DIFFERS: Final = _code(
-    "REGION_DIFFERS", Severity.WARNING, "this region differs from a home, though both have the same changes",
-    "`dwd region status` names the paths. What has one home is sent again; the rest by `dwd region sync`.",
+    "REGION_DIFFERS", Severity.WARNING, "this region differs from a primary despite applying the same changes",
+    "`dwd region status` lists the paths. Data with a single primary region is resynced automatically; for the "
+    "rest, run `dwd region sync`.",
 )  # fmt: skip
 REGION_UNSHIPPED: Final = _code(
-    "REGION_UNSHIPPED", Severity.WARNING, "this node keeps files that a new home never had, or that differed",
-    "`dwd conflict ls` shows them, in `unshipped` of its data folder: copy back what is wanted, and resolve.",
+    "REGION_UNSHIPPED", Severity.WARNING, "this node holds files that a new primary never received or that differed",
+    "`dwd conflict ls` lists them; they are under `unshipped` in the data directory. Copy back what you need, "
+    "then resolve the conflict.",
 )  # fmt: skip
 BYTES_MISSING: Final = _code(
-    "BYTES_MISSING", Severity.ERROR, "bytes of files have not come from another region, and cannot be read",
-    "Nothing while this region catches up. If their region is lost: `dwd fsck` names the files; write them anew.",
+    "BYTES_MISSING", Severity.ERROR, "some file data has not been replicated from another region and cannot be read",
+    "No action is needed while this region catches up. If the source region is lost, `dwd fsck` lists the files; "
+    "rewrite them.",
 )  # fmt: skip
 METADATA_MIRRORS: Final = _code(
-    "METADATA_MIRRORS", Severity.WARNING, "copies of log and state store are missing",
-    "Free room on the bricks that are named, or add one on another device.",
+    "METADATA_MIRRORS", Severity.WARNING, "metadata mirrors (copies of the log and state store) are missing",
+    "Free up space on the listed bricks, or add a brick on another device.",
 )  # fmt: skip
 BRICK_MISSING: Final = _code(
-    "BRICK_MISSING", Severity.WARNING, "a brick is not in its place",
-    "Mount its disk, or start its node; if it is lost, `dwd brick replace ID FOLDER`.",
+    "BRICK_MISSING", Severity.WARNING, "a brick is missing",
+    "Mount its disk or start its node. If it is lost, run `dwd brick replace ID FOLDER`.",
 )  # fmt: skip
 BRICK_FAULTED: Final = _code(
-    "BRICK_FAULTED", Severity.WARNING, "a brick does not answer",
-    "See to its disk or its node; if it is dead, `dwd brick replace ID FOLDER`.",
+    "BRICK_FAULTED", Severity.WARNING, "a brick is not responding",
+    "Check its disk and its node. If it has failed, run `dwd brick replace ID FOLDER`.",
 )  # fmt: skip
 BRICK_SUSPECTED: Final = _code(
-    "BRICK_SUSPECTED", Severity.WARNING, "a brick fails, or is much slower than others",
-    "Look at its disk (SMART, the kernel's log); `dwd brick drain ID` empties it while it works.",
+    "BRICK_SUSPECTED", Severity.WARNING, "a brick is returning errors or is much slower than the others",
+    "Check its disk (SMART, kernel log). `dwd brick drain ID` moves its data off while it still works.",
 )  # fmt: skip
 BRICK_FOREIGN: Final = _code(
-    "BRICK_FOREIGN", Severity.WARNING, "another brick lies in a brick's place",
-    "Mount each disk at the place of its brick; `dwd brick ls` says what is where.",
+    "BRICK_FOREIGN", Severity.WARNING, "a brick's path holds a different brick",
+    "Mount each disk at its own brick's path; `dwd brick ls` shows which brick is at each path.",
 )  # fmt: skip
 BRICK_EJECTED: Final = _code(
-    "BRICK_EJECTED", Severity.WARNING, "a brick was given up, and is emptied",
-    "`dwd brick replace ID FOLDER`, or `dwd brick drain ID --cancel` if its disk is sound.",
+    "BRICK_EJECTED", Severity.WARNING, "a brick was ejected and its data is being moved to other bricks",
+    "Run `dwd brick replace ID FOLDER`, or `dwd brick drain ID --cancel` if its disk is healthy.",
 )  # fmt: skip
 BRICKS_FULL: Final = _code(
-    "BRICKS_FULL", Severity.WARNING, "bricks are full, so what is written gets a narrower mode",
-    "Delete files, or `dwd brick add FOLDER`.",
+    "BRICKS_FULL", Severity.WARNING, "bricks are full, so new data gets a narrower protection mode",
+    "Delete files, or add capacity with `dwd brick add FOLDER`.",
 )  # fmt: skip
 PROTECTION_FALLBACK: Final = _code(
-    "PROTECTION_FALLBACK", Severity.WARNING, "what is written gets less protection than is wanted",
-    "Bring bricks back, or `dwd brick add FOLDER`.",
+    "PROTECTION_FALLBACK", Severity.WARNING, "new data is written with weaker protection than configured",
+    "Bring bricks back online, or add one with `dwd brick add FOLDER`.",
 )  # fmt: skip
 FEW_DOMAINS: Final = _code(
-    "FEW_DOMAINS", Severity.WARNING, "the loss of a node, rack or region is to be survived, and is not",
-    "Add nodes (`dwd token create`) where they are missing, or lower `availability` in dwd.toml.",
+    "FEW_DOMAINS", Severity.WARNING, "too few failure domains to survive the loss of a node, rack or region",
+    "Add nodes in more failure domains (`dwd token create`), or lower `availability` in dwd.toml.",
 )  # fmt: skip
 SETTING_UNMET: Final = _code(
-    "SETTING_UNMET", Severity.WARNING, "the settings name a protection that the volume was not made with",
-    "`dwd protect / MODE` converts its files; then name its own `protection` in dwd.toml.",
+    "SETTING_UNMET", Severity.WARNING, "the configured protection differs from the one the volume was created with",
+    "Convert the files with `dwd protect / MODE`, then set `protection` in dwd.toml to the volume's original "
+    "mode.",
 )  # fmt: skip
 SEGMENTS_LOST: Final = _code(
-    "SEGMENTS_LOST", Severity.ERROR, "bytes of files cannot be read",
-    "Bring the missing bricks back; `dwd fsck` and `dwd what-if lose` name the files.",
+    "SEGMENTS_LOST", Severity.ERROR, "some file data is unreadable",
+    "Bring the missing bricks back online; `dwd fsck` and `dwd what-if lose` list the affected files.",
 )  # fmt: skip
 ZERO_MARGIN: Final = _code(
-    "ZERO_MARGIN", Severity.ERROR, "the next loss of a brick takes bytes of files",
-    "Bring bricks back now; `dwd heal status` says how long healing takes.",
+    "ZERO_MARGIN", Severity.ERROR, "no redundancy left: one more brick failure will cause data loss",
+    "Bring bricks back online immediately; `dwd heal status` estimates the time to heal.",
 )  # fmt: skip
 DEGRADED: Final = _code(
-    "DEGRADED", Severity.WARNING, "segments have fewer shards than they are to have",
-    "Nothing while they are healed; shards that wait for a brick need one: add or replace it.",
+    "DEGRADED", Severity.WARNING, "some segments are missing shards and have reduced redundancy",
+    "No action is needed while healing proceeds. If shards are waiting for a brick, add or replace one.",
 )  # fmt: skip
 DAMAGED: Final = _code(
-    "DAMAGED", Severity.WARNING, "damaged shards were found, and are not mended yet",
-    "Nothing while they are mended; if they stay, see to the disks that `dwd heal status` names.",
+    "DAMAGED", Severity.WARNING, "damaged shards were found and are not yet repaired",
+    "No action is needed while repair proceeds. If the damage persists, check the disks listed by `dwd heal "
+    "status`.",
 )  # fmt: skip
 AT_FALLBACK: Final = _code(
-    "AT_FALLBACK", Severity.WARNING, "segments are at a weaker mode than is wanted",
-    "Bring bricks back, or `dwd brick add FOLDER`: they are then written anew.",
+    "AT_FALLBACK", Severity.WARNING, "some segments are stored with weaker protection than configured",
+    "Bring bricks back online, or run `dwd brick add FOLDER`; the segments are then rewritten automatically.",
 )  # fmt: skip
 CONVERSION_WAITS: Final = _code(
-    "CONVERSION_WAITS", Severity.WARNING, "a conversion to another protection does not go on",
-    "Do what it names; `dwd protect PATH --status` says how it stands.",
+    "CONVERSION_WAITS", Severity.WARNING, "a conversion to another protection mode is stalled",
+    "Fix the reported cause; `dwd protect PATH --status` shows the progress.",
 )  # fmt: skip
 VOLUME_FULL: Final = _code(
-    "VOLUME_FULL", Severity.ERROR, "nothing more can be stored",
-    "Delete files, or `dwd brick add FOLDER`.",
+    "VOLUME_FULL", Severity.ERROR, "the volume is full",
+    "Delete files, or add capacity with `dwd brick add FOLDER`.",
 )  # fmt: skip
 VOLUME_FILLS: Final = _code(
-    "VOLUME_FILLS", Severity.WARNING, "the volume is nearly full, or will be within days",
-    "Delete files, or `dwd brick add FOLDER`, before nothing more can be stored.",
+    "VOLUME_FILLS", Severity.WARNING, "the volume is nearly full or will fill up within days",
+    "Delete files, or add capacity with `dwd brick add FOLDER`, before the volume fills up.",
 )  # fmt: skip
 METADATA_FULL: Final = _code(
-    "METADATA_FULL", Severity.ERROR, "the device of the data folder is full: nothing new can be named",
-    "Free room on the device of the data folder.",
+    "METADATA_FULL", Severity.ERROR, "the data directory's device is full: new files and directories cannot be created",
+    "Free up space on the device that holds the data directory.",
 )  # fmt: skip
 SCRUB_LATE: Final = _code(
-    "SCRUB_LATE", Severity.WARNING, "not every byte is read within the days that it is to be",
-    "Give it more (`dwd heal set`), or more days (`scrub_days`).",
+    "SCRUB_LATE", Severity.WARNING, "the scrub will not verify all data before its deadline",
+    "Raise the background I/O limit (`dwd heal set`), or increase `scrub_days`.",
 )  # fmt: skip
 METRICS_UNSERVED: Final = _code(
-    "METRICS_UNSERVED", Severity.INFO, "the page of metrics is not served",
-    "The log says why; correct `metrics_listen`, and start the daemon again.",
+    "METRICS_UNSERVED", Severity.INFO, "the metrics endpoint is not being served",
+    "See the daemon's log for the cause, correct `metrics_listen` and restart the daemon.",
 )  # fmt: skip
 
 CODES: Final = MappingProxyType(

@@ -1,8 +1,7 @@
-"""Messages between a mount and its daemon: requests, replies, and what the daemon says unasked.
+"""The protocol between a mount and its daemon: requests, replies and notifications.
 
-A request is what a client asks; what the log then says is a Command (dwd.namespace.commands). Every
-mutation carries the session's request number, so that a retry after a lost reply is answered from
-the outcome that was kept and not done again.
+A request comes from a client; the log entry it leads to is a Command (dwd.namespace.commands). Every mutation carries a
+per-session request number, so a retry after a lost reply gets the stored outcome and is not executed again.
 """
 
 from typing import TypeAlias
@@ -52,35 +51,35 @@ Mutation: TypeAlias = (
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The first message of a connection; a mount that comes back names the session that it had."""
+    """The first message on a connection. A reconnecting mount gives its previous session id."""
 
     protocol: int
     session: SessionId
-    label: str  # the mount point, for status
-    next_request: RequestNumber  # requests below this one were sent, or never will be
-    holding: tuple[InodeNumber, ...]  # orphans that it still holds
-    takes_grants: bool = False  # it knows Granted
-    takes_logged: bool = False  # it knows Logged
-    takes_lasting: bool = False  # it knows Lasting and Stirred
+    label: str  # the mount point, shown by `dwd status`
+    next_request: RequestNumber  # requests below this number were already sent or never will be
+    holding: tuple[InodeNumber, ...]  # orphans that the mount still holds open
+    takes_grants: bool = False  # the mount supports Granted
+    takes_logged: bool = False  # the mount supports Logged
+    takes_lasting: bool = False  # the mount supports Lasting and Stirred
 
 
 class Lookup(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The inode under a name -> Found (with no inode when the name is free)."""
+    """Look up a name in a directory. Reply: Found, without an inode if the name does not exist."""
 
     parent: InodeNumber
     name: bytes
 
 
 class GetInode(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """An inode by number -> Found."""
+    """Get an inode by number. Reply: Found."""
 
     number: InodeNumber
 
 
 class ReadDirectory(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Entries behind a cookie (0: from the start) -> Entries.
+    """List the directory entries after a cookie (0 for the start). Reply: Entries.
 
-    Cookies are at least 3: a mount uses 1 and 2 for . and .. itself.
+    Cookies are at least 3; the mount itself uses 1 and 2 for "." and "..".
     """
 
     number: InodeNumber
@@ -89,32 +88,32 @@ class ReadDirectory(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
     @property
     def entries_max(self) -> int:
-        """How many it is given at most."""
+        """The maximum number of entries in the reply."""
         return max(1, min(self.limit, DIRECTORY_PAGE_ENTRIES_MAX))
 
 
 class ReadHashes(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """The hashes of a directory's names that are not below `start` -> Hashes."""
+    """List the hashes of a directory's names, from `start` upward. Reply: Hashes."""
 
     number: InodeNumber
     start: int
 
 
 class GetXattr(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """An extended attribute -> Value; Failed with ENODATA when it is not set."""
+    """Get an extended attribute. Reply: Value, or Failed with ENODATA if it is not set."""
 
     number: InodeNumber
     name: bytes
 
 
 class ListXattrs(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The names of the extended attributes -> Names."""
+    """List the names of an inode's extended attributes. Reply: Names."""
 
     number: InodeNumber
 
 
 class Read(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Bytes of a file -> Bytes, the bytes as payload; fewer only at the end of the file."""
+    """Read file data. Reply: Bytes, with the data as payload; short only at the end of the file."""
 
     number: InodeNumber
     offset: int
@@ -122,26 +121,27 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class VolumeSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """Room and files of the volume -> Space."""
+    """Get the volume's capacity, free space and inode count. Reply: Space."""
 
 
 class Mutate(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9):
-    """A change of the namespace -> Done, or Failed; a TakeLease -> Leased.
+    """Change the namespace. Reply: Changed or Failed, or Leased for a TakeLease.
 
-    The inode number of a MakeNode is one that the session was lent, or 0: the daemon's choice, as that of TakeNumbers
-    and LeaveWhiteout.
+    The inode number in a MakeNode is either one preallocated to the session, or 0 to let the daemon choose. The daemon
+    also chooses the numbers for TakeNumbers and LeaveWhiteout.
     """
 
     request: RequestNumber
     answered: RequestNumber
     operation: Mutation
-    stamp: int = 0  # ns since 1970: what files get for it; 0: the daemon's choice
+    stamp: int = 0  # timestamp to give the files, in ns since 1970; 0: the daemon chooses
 
 
 class Store(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Bytes of files -> Stored. Ranges point into the payload (one segment); or all is inline and there is no payload.
+    """Write file data. Reply: Stored.
 
-    `durable`: answer only once it would survive a power cut, and everything before it.
+    Either the ranges point into the payload, which is one segment, or all data is inline and there is no payload. With
+    `durable`, the reply is sent only once this and all earlier changes would survive a power failure.
     """
 
     request: RequestNumber
@@ -151,34 +151,34 @@ class Store(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class Barrier(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Answer once everything answered so far would survive a power cut -> Done."""
+    """Wait until everything acknowledged so far would survive a power failure. Reply: Acknowledged."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """The mount no longer holds these orphans -> Done."""
+    """Report that the mount no longer holds these orphans open. Reply: Acknowledged."""
 
     numbers: tuple[InodeNumber, ...]
 
 
 class Goodbye(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """The mount ends: its session is closed -> Done."""
+    """Close the session on unmount. Reply: Acknowledged."""
 
 
 class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """The answer to Recall: nothing is cached or unsent any more -> Done."""
+    """Confirm a Recall: the mount has dropped its caches and flushed its writes. Reply: Acknowledged."""
 
 
 class Measured(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """What a mount counts, said every Welcome.measure_s seconds -> Done."""
+    """Report the mount's metrics, every Welcome.measure_s seconds. Reply: Acknowledged."""
 
     operations: tuple[OperationTimes, ...]
     figures: MountFigures
 
 
 class Traced(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """A request that is traced, in an envelope: what is not traced is said as if there were no traces.
+    """An envelope that adds a trace context (dwd.model.trace) to a request.
 
-    Only to a daemon whose Welcome wants to hear of traces. `context`: dwd.model.trace.
+    Untraced requests are sent without it. It may be sent only if the daemon's Welcome enabled tracing.
     """
 
     context: bytes
@@ -186,18 +186,21 @@ class Traced(msgspec.Struct, frozen=True, array_like=True, tag=16):
 
 
 class Spans(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """What a mount has traced -> Acknowledged. `dropped`: how many it could not keep until now."""
+    """Report the mount's spans. `dropped` counts those it had to discard. Reply: Acknowledged."""
 
     spans: tuple[Span, ...]
     dropped: int
 
 
 class Renew(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Which of the session's leases stand -> Standing. Those hold for LEASE_TERM_S from when this was asked."""
+    """Renew the session's leases. Reply: Standing.
+
+    The leases listed as held are valid for LEASE_TERM_S from when this request was sent.
+    """
 
 
 class TracingWanted(msgspec.Struct, frozen=True, array_like=True):
-    """What a mount is to trace: a share of its operations, and afterwards whatever was slow or failed."""
+    """A mount's tracing policy: a sampled fraction of operations, plus all that were slow or failed."""
 
     rate: float  # 0 to 1
     slow_s: float
@@ -226,12 +229,12 @@ Request: TypeAlias = (
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
-    """The daemon's answer to Hello.
+    """The daemon's reply to Hello.
 
-    `exclusive`: no other mount changes this volume, so what is read may be cached until a Recall.
-    `orphans`: inodes without a name that this session may hold; it answers with Release for those
-    that it does not. `measure_s`: how often it is to say Measured; 0: a daemon of before there was such a thing.
-    `tracing`: what it is to trace; None: nothing, and then it says neither Traced nor Spans.
+    - `exclusive`: no other mount changes this volume, so the mount may cache what it reads until a Recall.
+    - `orphans`: unlinked inodes that this session may hold open. The mount sends Release for those it does not.
+    - `measure_s`: the interval for Measured; 0 if the daemon is too old to support it.
+    - `tracing`: the tracing policy. If None, the mount sends neither Traced nor Spans.
     """
 
     protocol: int
@@ -239,44 +242,44 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     epoch: Epoch
     exclusive: bool
     orphans: tuple[InodeNumber, ...]
-    available: int  # bytes that can be stored
-    problems: tuple[str, ...] = ()  # some of those that status has now, cut in length
+    available: int  # free space in bytes
+    problems: tuple[str, ...] = ()  # some of the current problems from `dwd status`, truncated
     measure_s: float = 0.0
     tracing: TracingWanted | None = None
-    lends: bool = False  # it knows TakeNumbers and stamps, and answers each request behind all that came before it
-    seed: int | None = None  # of name hashes, which order a directory
-    leaves_whiteouts: bool = False  # it knows LeaveWhiteout
-    leases: bool = False  # it knows TakeLease, ReturnLeases and Renew
-    tells_hashes: bool = False  # it knows ReadHashes
+    lends: bool = False  # the daemon supports TakeNumbers and stamps, and orders each request after all earlier ones
+    seed: int | None = None  # seed of the name hashes that order a directory
+    leaves_whiteouts: bool = False  # the daemon supports LeaveWhiteout
+    leases: bool = False  # the daemon supports TakeLease, ReturnLeases and Renew
+    tells_hashes: bool = False  # the daemon supports ReadHashes
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
-    """An inode, or None: no such name, or no such inode."""
+    """An inode, or None if the name or inode does not exist."""
 
     inode: Inode | None
-    read_only: bool = False  # said to a GetInode: its home is another region, to which changes are not sent
+    read_only: bool = False  # for GetInode: the primary region is remote and writes are not forwarded
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=34):
-    """A page of a directory; `complete` when nothing follows."""
+    """One page of directory entries; `complete` marks the last."""
 
     entries: tuple[Listed, ...]
     complete: bool
 
 
 class EntryRows(msgspec.Struct, frozen=True, array_like=True, tag=34):
-    """How a daemon makes Entries: their inodes are rows of the store, which are encoded alike."""
+    """The daemon's form of Entries, holding inodes as store rows, which have the same encoding."""
 
     entries: list[ListedRow]
     complete: bool
 
 
 class Hashes(msgspec.Struct, frozen=True, array_like=True, tag=46):
-    """The next of them, in order; `complete` when nothing follows, and only then may there be none."""
+    """One page of name hashes, in order. `complete` marks the last page, and only that one may be empty."""
 
     hashes: tuple[int, ...]
     complete: bool
-    seed: int  # a volume that joins regions takes theirs
+    seed: int  # may change: a volume that joins a region group adopts the group's seed
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, tag=35):
@@ -292,11 +295,11 @@ class Names(msgspec.Struct, frozen=True, array_like=True, tag=36):
 
 
 class Bytes(msgspec.Struct, frozen=True, array_like=True, tag=37):
-    """The payload is the bytes."""
+    """File data, carried in the payload."""
 
 
 class Space(msgspec.Struct, frozen=True, array_like=True, tag=38):
-    """Bytes of file data, at the volume's protection: all, and still free; and files."""
+    """The total and available bytes for file data at the volume's protection, and the inode count."""
 
     total: int
     available: int
@@ -310,14 +313,14 @@ class Changed(msgspec.Struct, frozen=True, array_like=True, tag=39):
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, tag=40):
-    """The files of a Store as they are now (those that still exist), and the bytes that can still be stored."""
+    """The current inodes of the stored files that still exist, and the remaining free space in bytes."""
 
     inodes: tuple[Inode, ...]
     available: int
 
 
 class Acknowledged(msgspec.Struct, frozen=True, array_like=True, tag=41):
-    """Done, with nothing to say."""
+    """An empty success reply."""
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag=42):
@@ -329,7 +332,7 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag=42):
 
 
 class Leased(msgspec.Struct, frozen=True, array_like=True, tag=43):
-    """What was granted of a TakeLease (id 0: nothing), most of its inodes as they are now, and the numbers lent."""
+    """The reply to TakeLease: the lease (id 0 if none), most of its current inodes, and preallocated numbers."""
 
     id: LeaseId
     numbers: tuple[InodeNumber, ...]
@@ -339,14 +342,14 @@ class Leased(msgspec.Struct, frozen=True, array_like=True, tag=43):
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True, tag=44):
-    """The session's leases: those that stand, and those that it is to return."""
+    """The session's leases: those still held, and those that the mount must return."""
 
     held: tuple[LeaseId, ...]
     recalled: tuple[LeaseId, ...]
 
 
 class Lasting(msgspec.Struct, frozen=True, array_like=True, tag=45):
-    """As Found; and the daemon would say the same again until it says Stirred."""
+    """Like Found, but the mount may cache the result until the daemon sends Stirred."""
 
     inode: Inode | None
 
@@ -356,36 +359,45 @@ Reply: TypeAlias = Welcome | _OfQueries | Changed | Stored | Leased | Acknowledg
 
 
 class Recall(msgspec.Struct, frozen=True, array_like=True, tag=64):
-    """Another mount wants in: send what is dirty, cache only under leases from now on, then say Recalled."""
+    """Notice that another mount is connecting.
+
+    The mount must flush dirty data, cache only under leases from now on, and then send Recalled.
+    """
 
 
 class Orphaned(msgspec.Struct, frozen=True, array_like=True, tag=65):
-    """Another mount removed the last name of these: say Release for those that are not held."""
+    """Notice that another mount unlinked these inodes. The mount sends Release for those it does not hold."""
 
     numbers: tuple[InodeNumber, ...]
 
 
 class Granted(msgspec.Struct, frozen=True, array_like=True, tag=66):
-    """All other mounts have gone: as after a Welcome that says `exclusive`, until a Recall."""
+    """Notice that all other mounts have left. The mount is `exclusive`, as in Welcome, until a Recall."""
 
 
 class LeasesRecalled(msgspec.Struct, frozen=True, array_like=True, tag=67):
-    """Somebody waits for these: send what was done under them, then ReturnLeases. It is said until they are gone."""
+    """Notice that another mount is waiting for these leases. It is repeated until they are returned.
+
+    The mount must flush the changes made under them and then send ReturnLeases.
+    """
 
     ids: tuple[LeaseId, ...]
 
 
 class Logged(msgspec.Struct, frozen=True, array_like=True, tag=68):
-    """A Store at level Eventual is on the disk of the node that leads. It does not count yet: its answer will come."""
+    """An early acknowledgment: a Store at level Eventual is on the leader's disk.
+
+    It is not committed yet; the final reply follows.
+    """
 
     request: RequestNumber
 
 
 class Stirred(msgspec.Struct, frozen=True, array_like=True, tag=69):
-    """What was Lasting is over."""
+    """Notice that all Lasting replies are invalidated."""
 
 
-News: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled  # what is about no call
+News: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled  # notifications unrelated to any request
 Push: TypeAlias = News | Logged | Stirred
 
 _encoder = msgspec.msgpack.Encoder()
@@ -395,51 +407,51 @@ _answer_decoder: msgspec.msgpack.Decoder[Reply | Push] = msgspec.msgpack.Decoder
 
 
 def encode_message(message: Request | Reply | EntryRows | Push) -> bytes:
-    """The body of a frame."""
+    """Encode a message as a frame body."""
     return _encoder.encode(message)
 
 
 def decode_request(body: bytes) -> Request:
-    """Read a request.
+    """Decode a request.
 
     Raises:
-        BadRequest: it is none.
+        BadRequest: the request is malformed.
     """
     try:
         return _request_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a request: {error}") from error
+        raise BadRequest(f"malformed request: {error}") from error
 
 
 def encode_traced(request: Request, context: bytes) -> bytes:
-    """The body of a frame with a request that is traced."""
+    """Encode a request and its trace context as a frame body."""
     return _encoder.encode(Traced(context, msgspec.Raw(_encoder.encode(request))))
 
 
 def decode_traced(body: bytes) -> tuple[Request, bytes]:
-    """Read a request, and the context that it came with; empty: it is not traced.
+    """Decode a request and its trace context, which is empty if the request is not traced.
 
     Raises:
-        BadRequest: it is none.
+        BadRequest: the request is malformed.
     """
     try:
         message = _traced_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a request: {error}") from error
+        raise BadRequest(f"malformed request: {error}") from error
     if not isinstance(message, Traced):
         return message, b""
     if len(message.context) != CONTEXT_BYTES:
-        raise BadRequest(f"the context of a trace has {CONTEXT_BYTES} bytes")
+        raise BadRequest(f"a trace context must be {CONTEXT_BYTES} bytes")
     return decode_request(bytes(message.request)), message.context
 
 
 def decode_answer(body: bytes) -> Reply | Push:
-    """Read a reply or a push.
+    """Decode a reply or a notification.
 
     Raises:
-        BadRequest: it is neither.
+        BadRequest: the message is malformed.
     """
     try:
         return _answer_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a reply: {error}") from error
+        raise BadRequest(f"malformed reply: {error}") from error

@@ -1,7 +1,8 @@
-"""What a metric is, as a value: its name, help, type, labels and buckets. Nothing here counts.
+"""Metric definitions: name, help text, type, labels and buckets. No values are stored here.
 
-Rules, which Metric holds at its making: names are Prometheus's, in base units (seconds, bytes), a counter's ends in
-_total; each label says which values it may have, or how many, so a series never comes from what a file is called.
+`Metric` checks on construction that names follow Prometheus conventions; counters end in _total. Units are base units
+(seconds, bytes). Each label declares its possible values or their maximum number, so file names can never create
+series.
 """
 
 import re
@@ -14,28 +15,28 @@ import attrs
 
 from dwd.model.checks import invariant
 
-# Of latencies: from what memory answers to what a person gives up on.
+# Latency bucket bounds, from a cache hit to the point where a user gives up.
 SECONDS_BOUNDS: Final = (
     *(0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5),
     *(1.0, 2.0, 5.0, 10.0),
 )
-SERIES_MAX: Final = 1024  # of one metric: what would have more is no metric
-OTHER: Final = "other"  # what does not get a label value of its own is summed there
+SERIES_MAX: Final = 1024  # cardinality limit per metric
+OTHER: Final = "other"  # label value that aggregates everything beyond a label's limit
 _NAME: Final = re.compile(r"dwfs(_[a-z][a-z0-9]*)+")
 _UNITS: Final = ("bytes", "seconds")
 
 
 class Kind(StrEnum):
-    """What may be done with the numbers."""
+    """The Prometheus metric type."""
 
-    COUNTER = "counter"  # only rises while the process lives
+    COUNTER = "counter"  # never decreases while the process runs
     GAUGE = "gauge"
     HISTOGRAM = "histogram"
 
 
 @attrs.frozen
 class Label:
-    """One dimension of a metric. `values`: all that there may be; empty: at most so many that are not known before."""
+    """A metric label. `values` lists its possible values; if it is empty, `most` limits their number."""
 
     name: str
     values: tuple[str, ...] = ()
@@ -43,13 +44,13 @@ class Label:
 
     @property
     def size(self) -> int:
-        """How many values it may have."""
+        """The maximum number of values."""
         return len(self.values) or self.most
 
 
 @attrs.frozen
 class Metric:
-    """One family of series."""
+    """The definition of a metric family."""
 
     name: str
     kind: Kind
@@ -63,17 +64,17 @@ class Metric:
 
     @property
     def family(self) -> str:
-        """The name without what a counter's ends in."""
+        """The name without a counter's _total suffix."""
         return self.name.removesuffix("_total")
 
     @property
     def unit(self) -> str:
-        """Its base unit; empty: it counts."""
+        """The base unit, or an empty string for a plain count."""
         return next((unit for unit in _UNITS if self.family.endswith("_" + unit)), "")
 
     @property
     def series_names(self) -> tuple[str, ...]:
-        """What a query may name."""
+        """The series names that a query may use."""
         if self.kind is Kind.HISTOGRAM:
             return (self.name, *(f"{self.name}_{part}" for part in ("bucket", "sum", "count")))
         return (self.name,)
@@ -81,10 +82,10 @@ class Metric:
 
 @attrs.frozen
 class Distribution:
-    """How many values fell below each bound and not below the one before; the last: above all of them."""
+    """Non-cumulative histogram bucket counts. The last bucket holds the values above all bounds."""
 
     counts: tuple[int, ...]
-    total: float  # of the values
+    total: float  # sum of the values
 
 
 LabelValues: TypeAlias = tuple[str, ...]
@@ -93,22 +94,22 @@ Value: TypeAlias = float | Distribution
 
 @attrs.frozen
 class Reading:
-    """What a metric is at a moment."""
+    """The current value of each series of a metric."""
 
     metric: Metric
     series: Mapping[LabelValues, Value]
 
 
 def counter(name: str, help_text: str, *labels: Label) -> Metric:
-    """A metric that only rises."""
+    """Define a counter."""
     return Metric(name, Kind.COUNTER, help_text, labels)
 
 
 def gauge(name: str, help_text: str, *labels: Label) -> Metric:
-    """A metric that rises and falls."""
+    """Define a gauge."""
     return Metric(name, Kind.GAUGE, help_text, labels)
 
 
 def histogram(name: str, help_text: str, *labels: Label) -> Metric:
-    """A metric of how long things take, in the buckets of SECONDS_BOUNDS."""
+    """Define a latency histogram with the buckets of SECONDS_BOUNDS."""
     return Metric(name, Kind.HISTOGRAM, help_text, labels)

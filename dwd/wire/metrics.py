@@ -1,7 +1,7 @@
-"""The one registry of what a node measures: the page of /metrics, dashboards and rules are made from it.
+"""The registry of all metrics, from which /metrics, the dashboards and the alerting rules are built.
 
-To add a metric: a value in metrics_node.py or metrics_mount.py, in the tuple there, and what it is read from in
-dwd.services.watch.measuring or dwd.services.files.mount_measures.
+To add a metric, define it in dwd.wire.metrics_node or dwd.wire.metrics_mount, list it in that module's tuple, and
+collect it in dwd.services.watch.measuring or dwd.services.files.mount_measures.
 """
 
 from types import MappingProxyType
@@ -13,4 +13,4 @@ from dwd.wire.metrics_node import NODE_METRICS
 
 METRICS: Final = MappingProxyType({metric.name: metric for metric in (*NODE_METRICS, *MOUNT_METRICS)})
 
-invariant(len(METRICS) == len(NODE_METRICS) + len(MOUNT_METRICS), "V7", "two metrics have one name")
+invariant(len(METRICS) == len(NODE_METRICS) + len(MOUNT_METRICS), "V7", "duplicate metric name")

@@ -1,10 +1,10 @@
-"""The metrics of mounts, which their node shows: summed over all mounts of the node, and a few for each."""
+"""Mount metrics, exported by the node: totals over all its mounts, and a few per-mount series."""
 
 from typing import Final
 
 from dwd.wire.metric import OTHER, Label, counter, gauge, histogram
 
-MOUNTS_MAX: Final = 64  # that have series of their own; what is beyond is in OTHER
+MOUNTS_MAX: Final = 64  # mounts with their own series; the rest are aggregated under OTHER
 OPERATIONS: Final = (
     *("create", "flush", "fsync", "fsyncdir", "getattr", "getxattr", "link", "listxattr", "lookup", "mkdir"),
     *("mknod", "open", "opendir", "read", "readdir", "readlink", "releasedir", "removexattr"),
@@ -15,33 +15,43 @@ _MOUNT: Final = Label("mount", most=MOUNTS_MAX + 1)
 
 FUSE_SECONDS: Final = histogram(
     "dwfs_fuse_operation_duration_seconds",
-    "How long requests of the kernel took, from when a mount began with them until it had the answer.",
+    "Latency of FUSE requests, from when the mount starts handling one until its reply is ready.",
     _OPERATION,
 )
 FUSE_ERRORS: Final = counter(
     "dwfs_fuse_operation_errors_total",
-    "Requests of the kernel that failed; no such file, or not permitted, is an answer and no failure.",
+    "FUSE requests that failed. Ordinary results such as 'no such file' or 'permission denied' are not counted.",
     _OPERATION,
 )
-FUSE_READ: Final = counter("dwfs_fuse_read_bytes_total", "Bytes that mounts gave to read calls.")
-FUSE_WRITTEN: Final = counter("dwfs_fuse_written_bytes_total", "Bytes that mounts took from write calls.")
+FUSE_READ: Final = counter("dwfs_fuse_read_bytes_total", "Bytes read through mounts.")
+FUSE_WRITTEN: Final = counter("dwfs_fuse_written_bytes_total", "Bytes written through mounts.")
 CACHES: Final = ("inodes", "blocks", "disk")
 CACHE_LOOKUPS: Final = counter(
     "dwfs_mount_cache_lookups_total",
-    "Looks of mounts into what they remember: inodes, blocks of files around small reads, and their disk caches.",
+    "Lookups in the mounts' inode cache, block cache (for small reads) and disk cache.",
     Label("cache", CACHES),
     Label("result", ("hit", "miss")),
 )
-MOUNT_OPERATIONS: Final = counter("dwfs_mount_operations_total", "Requests of the kernel that ended.", _MOUNT)
-MOUNT_SECONDS: Final = counter("dwfs_mount_operation_seconds_total", "The time that they took.", _MOUNT)
-MOUNT_ERRORS: Final = counter("dwfs_mount_operation_errors_total", "Those of them that failed.", _MOUNT)
-MOUNT_DIRTY: Final = gauge("dwfs_mount_dirty_bytes", "Bytes written and not stored by the daemon yet.", _MOUNT)
-MOUNT_WAITING: Final = gauge("dwfs_mount_waiting_calls", "Requests to the daemon without an answer yet.", _MOUNT)
-MOUNT_CONNECTIONS: Final = counter("dwfs_mount_connections_total", "Connections made to the daemon.", _MOUNT)
-MOUNT_CPU: Final = counter("dwfs_mount_cpu_seconds_total", "Processor time of the mount's process.", _MOUNT)
-MOUNT_RESIDENT: Final = gauge("dwfs_mount_resident_memory_bytes", "Memory of the mount's process.", _MOUNT)
+MOUNT_OPERATIONS: Final = counter("dwfs_mount_operations_total", "FUSE requests completed by the mount.", _MOUNT)
+MOUNT_SECONDS: Final = counter(
+    "dwfs_mount_operation_seconds_total", "Total time the mount spent on FUSE requests.", _MOUNT
+)
+MOUNT_ERRORS: Final = counter("dwfs_mount_operation_errors_total", "FUSE requests that failed on the mount.", _MOUNT)
+MOUNT_DIRTY: Final = gauge(
+    "dwfs_mount_dirty_bytes", "Bytes written to the mount but not yet stored by the daemon.", _MOUNT
+)
+MOUNT_WAITING: Final = gauge(
+    "dwfs_mount_waiting_calls", "Requests from the mount to the daemon that are awaiting a reply.", _MOUNT
+)
+MOUNT_CONNECTIONS: Final = counter(
+    "dwfs_mount_connections_total", "Connections the mount has made to the daemon.", _MOUNT
+)
+MOUNT_CPU: Final = counter("dwfs_mount_cpu_seconds_total", "CPU time used by the mount process.", _MOUNT)
+MOUNT_RESIDENT: Final = gauge("dwfs_mount_resident_memory_bytes", "Resident memory of the mount process.", _MOUNT)
 MOUNT_REPORTED: Final = gauge(
-    "dwfs_mount_report_timestamp_seconds", f"When the mount told its figures last; {OTHER}: the oldest.", _MOUNT
+    "dwfs_mount_report_timestamp_seconds",
+    f"Time of the mount's last metrics report; for mount={OTHER}, the oldest such time.",
+    _MOUNT,
 )
 
 MOUNT_METRICS: Final = (

@@ -1,4 +1,4 @@
-"""The metrics of a node: what its services count anyway, under public names."""
+"""Node metrics: the public names for the counters that the services keep."""
 
 from typing import Final
 
@@ -7,152 +7,201 @@ from dwd.model.region import REGIONS_MAX
 from dwd.wire.health import CODES, SEVERITIES
 from dwd.wire.metric import Label, counter, gauge, histogram
 
-BRICKS_MAX: Final = 512  # that have series of their own; dwfs_bricks counts all
+BRICKS_MAX: Final = 512  # bricks with their own series; dwfs_bricks counts all
 _BRICK: Final = Label("brick", most=BRICKS_MAX)
 _NODE: Final = Label("node", most=NODES_MAX)
 
-# ---- what it is ----
+# ---- identity ----
 
-BUILD_INFO: Final = gauge("dwfs_build_info", "1; the label says which version runs.", Label("version"))
+BUILD_INFO: Final = gauge("dwfs_build_info", "Always 1; the label gives the running version.", Label("version"))
 VOLUME_INFO: Final = gauge(
-    "dwfs_volume_info", "1; the labels say which volume, and its protection.", Label("volume"), Label("protection")
+    "dwfs_volume_info",
+    "Always 1; the labels give the volume id and its protection mode.",
+    Label("volume"),
+    Label("protection"),
 )
-SCRAPE_SECONDS: Final = gauge("dwfs_scrape_duration_seconds", "How long the page before this one took to be made.")
+SCRAPE_SECONDS: Final = gauge(
+    "dwfs_scrape_duration_seconds", "Time taken to collect the metrics for the previous scrape."
+)
 
 # ---- capacity ----
 
-VOLUME_SIZE: Final = gauge("dwfs_volume_size_bytes", "Room for file data at the volume's protection, used and free.")
-VOLUME_AVAILABLE: Final = gauge("dwfs_volume_available_bytes", "Bytes of file data that can still be stored.")
-VOLUME_USED: Final = gauge("dwfs_volume_used_bytes", "Bytes of file data.")
-VOLUME_STORED: Final = gauge("dwfs_volume_stored_bytes", "Bytes of segments, with what is overwritten in them.")
-VOLUME_INLINE: Final = gauge("dwfs_volume_inline_bytes", "Bytes of small files and writes that are in the state store.")
-VOLUME_INODES: Final = gauge("dwfs_volume_inodes", "Files, directories and links.")
-METADATA_FREE: Final = gauge("dwfs_metadata_free_bytes", "Room on the device of the data folder.")
+VOLUME_SIZE: Final = gauge("dwfs_volume_size_bytes", "Total capacity for file data at the volume's protection mode.")
+VOLUME_AVAILABLE: Final = gauge("dwfs_volume_available_bytes", "Free space for file data.")
+VOLUME_USED: Final = gauge("dwfs_volume_used_bytes", "Space used by file data.")
+VOLUME_STORED: Final = gauge(
+    "dwfs_volume_stored_bytes", "Size of all segments, including overwritten data not yet compacted."
+)
+VOLUME_INLINE: Final = gauge(
+    "dwfs_volume_inline_bytes", "Size of small files and writes stored inline in the state store."
+)
+VOLUME_INODES: Final = gauge("dwfs_volume_inodes", "Number of files, directories and links.")
+METADATA_FREE: Final = gauge("dwfs_metadata_free_bytes", "Free space on the device that holds the data directory.")
 
 # ---- bricks ----
 
-BRICK_SIZE: Final = gauge("dwfs_brick_size_bytes", "Room of the brick's device, used and free.", _BRICK)
-BRICK_FREE: Final = gauge("dwfs_brick_free_bytes", "Room on the brick's device.", _BRICK)
-BRICK_ONLINE: Final = gauge("dwfs_brick_online", "1: nothing speaks against the brick; 0: see dwd brick ls.", _BRICK)
-BRICK_FAULTS: Final = counter(
-    "dwfs_brick_faults_total", "Operations on the brick that failed or took too long.", _BRICK
+BRICK_SIZE: Final = gauge("dwfs_brick_size_bytes", "Total capacity of the brick's device.", _BRICK)
+BRICK_FREE: Final = gauge("dwfs_brick_free_bytes", "Free space on the brick's device.", _BRICK)
+BRICK_ONLINE: Final = gauge(
+    "dwfs_brick_online", "1 if the brick is online and healthy, otherwise 0; see dwd brick ls.", _BRICK
 )
+BRICK_FAULTS: Final = counter("dwfs_brick_faults_total", "Operations on the brick that failed or timed out.", _BRICK)
 BRICK_LATENCY: Final = gauge(
-    "dwfs_brick_latency_seconds", "How long operations on the brick take of late, as this node sees it.", _BRICK
+    "dwfs_brick_latency_seconds", "Recent latency of operations on the brick, as seen from this node.", _BRICK
 )
 BRICK_STATES: Final = ("online", "suspected", "missing", "faulted", "other-volume")
 BRICK_STANDINGS: Final = ("active", "draining", "ejected")
-BRICKS: Final = gauge("dwfs_bricks", "Bricks by how they are.", Label("state", BRICK_STATES))
+BRICKS: Final = gauge("dwfs_bricks", "Number of bricks by health state.", Label("state", BRICK_STATES))
 BRICKS_STANDING: Final = gauge(
-    "dwfs_bricks_standing", "Bricks by what was made of them.", Label("standing", BRICK_STANDINGS)
+    "dwfs_bricks_standing", "Number of bricks by admin state.", Label("standing", BRICK_STANDINGS)
 )
 
 # ---- segments: writing, reading, erasure code ----
 
-SEGMENTS_WRITTEN: Final = counter("dwfs_segments_written_total", "Segments written for files.")
-SEGMENT_WRITTEN: Final = counter("dwfs_segment_written_bytes_total", "Bytes of file data in them.")
-SHARDS_FAILED: Final = counter("dwfs_shards_failed_total", "Shards that could not be written; the others were.")
-SEGMENT_FALLBACKS: Final = counter("dwfs_segment_fallbacks_total", "Segments written at less than was wanted.")
-SEGMENT_READS: Final = counter("dwfs_segment_reads_total", "Ranges of segments that were read.")
-SEGMENT_READ: Final = counter("dwfs_segment_read_bytes_total", "Bytes in them.")
-SEGMENT_COMPUTED: Final = counter("dwfs_segment_reconstructions_total", "Ranges computed from other shards.")
+SEGMENTS_WRITTEN: Final = counter("dwfs_segments_written_total", "Segments written for file data.")
+SEGMENT_WRITTEN: Final = counter("dwfs_segment_written_bytes_total", "Bytes of file data written to segments.")
+SHARDS_FAILED: Final = counter(
+    "dwfs_shards_failed_total", "Shard writes that failed while the rest of the segment was written."
+)
+SEGMENT_FALLBACKS: Final = counter(
+    "dwfs_segment_fallbacks_total", "Segments written with weaker protection than configured."
+)
+SEGMENT_READS: Final = counter("dwfs_segment_reads_total", "Segment ranges read.")
+SEGMENT_READ: Final = counter("dwfs_segment_read_bytes_total", "Bytes read from segments.")
+SEGMENT_COMPUTED: Final = counter(
+    "dwfs_segment_reconstructions_total", "Segment ranges reconstructed from other shards."
+)
 ENCODING_SECONDS: Final = counter(
-    "dwfs_segment_encoding_seconds_total", "Time of threads that made shards of segments: parity and checksums."
+    "dwfs_segment_encoding_seconds_total",
+    "Thread time spent encoding segments into shards, including parity and checksums.",
 )
 DECODING_SECONDS: Final = counter(
-    "dwfs_segment_decoding_seconds_total", "Time of threads that computed what a brick could not give."
+    "dwfs_segment_decoding_seconds_total", "Thread time spent reconstructing data that a brick could not supply."
 )
-SHARDS_DAMAGED: Final = counter("dwfs_shards_damaged_total", "Shards that failed a check when they were read.")
-SHARDS_MISSING: Final = counter("dwfs_shards_missing_total", "Shards that were not on their brick when asked for.")
-HEDGES: Final = counter("dwfs_segment_hedges_total", "Ranges computed because their shard was long in coming.")
-HEDGES_WON: Final = counter("dwfs_segment_hedges_won_total", "Those that were computed before their shard came.")
-SHARDS_REBUILT: Final = counter("dwfs_shards_rebuilt_total", "Shards written anew in the place of others.")
-SHARD_REBUILT: Final = counter("dwfs_shard_rebuilt_bytes_total", "Bytes in them.")
+SHARDS_DAMAGED: Final = counter("dwfs_shards_damaged_total", "Shards that failed verification when read.")
+SHARDS_MISSING: Final = counter("dwfs_shards_missing_total", "Shards that were not found on their brick when read.")
+HEDGES: Final = counter("dwfs_segment_hedges_total", "Hedged reads: reconstructions started because a shard was slow.")
+HEDGES_WON: Final = counter(
+    "dwfs_segment_hedges_won_total", "Hedged reads that finished before the slow shard arrived."
+)
+SHARDS_REBUILT: Final = counter("dwfs_shards_rebuilt_total", "Replacement shards written by rebuilds.")
+SHARD_REBUILT: Final = counter("dwfs_shard_rebuilt_bytes_total", "Bytes of replacement shards written by rebuilds.")
 
 # ---- repair, scrub and other background work ----
 
 HEALING_STATES: Final = ("whole", "healing", "waiting")
 HEALING: Final = gauge(
-    "dwfs_healing_state", "1 for how it is; only the node that leads knows.", Label("state", HEALING_STATES)
+    "dwfs_healing_state",
+    "1 for the current healing state. Meaningful on the leader only.",
+    Label("state", HEALING_STATES),
 )
-SEGMENTS_SURVEYED: Final = gauge("dwfs_segments_surveyed", "Segments that the last round of healing looked at.")
-SEGMENTS_DEGRADED: Final = gauge("dwfs_segments_degraded", "Segments with fewer shards than they are to have.")
-SEGMENTS_ZERO_MARGIN: Final = gauge("dwfs_segments_zero_margin", "Those of them that the next loss takes.")
+SEGMENTS_SURVEYED: Final = gauge("dwfs_segments_surveyed", "Segments examined by the last healing pass.")
+SEGMENTS_DEGRADED: Final = gauge("dwfs_segments_degraded", "Segments that are missing shards.")
+SEGMENTS_ZERO_MARGIN: Final = gauge("dwfs_segments_zero_margin", "Degraded segments with no redundancy left.")
 SEGMENTS_LOST: Final = gauge("dwfs_segments_lost", "Segments that cannot be read.")
-SEGMENTS_AT_FALLBACK: Final = gauge("dwfs_segments_at_fallback", "Segments at a weaker mode than is wanted.")
-SEGMENTS_DAMAGED: Final = gauge("dwfs_segments_damaged", "Segments with damaged shards that are not mended yet.")
-SHARDS_HOMELESS: Final = gauge("dwfs_shards_homeless", "Shards that are to be rebuilt and for which there is no brick.")
-HEALING_LEFT: Final = gauge("dwfs_healing_left_bytes", "Bytes that healing has still to write.")
-SHARDS_MENDED: Final = counter("dwfs_shards_mended_total", "Damaged shards that were written anew in their place.")
-SHARDS_RESYNCED: Final = counter("dwfs_shards_resynced_total", "Shards found again on bricks that came back.")
-SCRUB_RUNNING: Final = gauge("dwfs_scrub_running", "1 while a pass is under way.")
-SCRUB_VERIFIED: Final = gauge("dwfs_scrub_verified_bytes", "Bytes that this pass, or the last one, has read.")
-SCRUB_LEFT: Final = gauge("dwfs_scrub_left_bytes", "Bytes that it has still to read.")
-SCRUB_DAMAGED: Final = gauge("dwfs_scrub_damaged_shards", "Damaged shards that it has found.")
-SCRUB_FINISHED: Final = gauge("dwfs_scrub_finish_timestamp_seconds", "When the last pass ended; 0: none has.")
-SCRUB_MARGIN: Final = gauge("dwfs_scrub_margin_seconds", "How far ahead of its deadline the pass is; below 0: late.")
-BACKGROUND_BYTES: Final = counter("dwfs_background_bytes_total", "Bytes of shards that background work has moved.")
-BACKGROUND_OPERATIONS: Final = counter("dwfs_background_operations_total", "Shards that it has read or written.")
+SEGMENTS_AT_FALLBACK: Final = gauge(
+    "dwfs_segments_at_fallback", "Segments stored with weaker protection than configured."
+)
+SEGMENTS_DAMAGED: Final = gauge("dwfs_segments_damaged", "Segments with damaged shards that are not yet repaired.")
+SHARDS_HOMELESS: Final = gauge("dwfs_shards_homeless", "Shards that need rebuilding but have no brick available.")
+HEALING_LEFT: Final = gauge("dwfs_healing_left_bytes", "Bytes that healing has yet to write.")
+SHARDS_MENDED: Final = counter("dwfs_shards_mended_total", "Damaged shards repaired in place.")
+SHARDS_RESYNCED: Final = counter("dwfs_shards_resynced_total", "Shards found again on bricks that came back online.")
+SCRUB_RUNNING: Final = gauge("dwfs_scrub_running", "1 while a scrub pass is running.")
+SCRUB_VERIFIED: Final = gauge("dwfs_scrub_verified_bytes", "Bytes verified by the current or last scrub pass.")
+SCRUB_LEFT: Final = gauge("dwfs_scrub_left_bytes", "Bytes that the scrub pass has yet to verify.")
+SCRUB_DAMAGED: Final = gauge("dwfs_scrub_damaged_shards", "Damaged shards found by the current or last scrub pass.")
+SCRUB_FINISHED: Final = gauge(
+    "dwfs_scrub_finish_timestamp_seconds", "Time the last scrub pass finished; 0 if none has."
+)
+SCRUB_MARGIN: Final = gauge(
+    "dwfs_scrub_margin_seconds", "How far the scrub pass is ahead of its deadline; negative if it is late."
+)
+BACKGROUND_BYTES: Final = counter("dwfs_background_bytes_total", "Bytes of shard data transferred by background work.")
+BACKGROUND_OPERATIONS: Final = counter("dwfs_background_operations_total", "Shards read or written by background work.")
 CONVERSION_STATES: Final = ("running", "paused")
-CONVERSIONS: Final = gauge("dwfs_conversions", "Trees on their way to another mode.", Label("state", CONVERSION_STATES))
-ORPHANS: Final = gauge("dwfs_orphans", "Files without a name that somebody may still have open.")
-ORPHANS_REAPED: Final = counter("dwfs_orphans_reaped_total", "Such files that were deleted.")
-GARBAGE_SEGMENTS: Final = counter("dwfs_garbage_segments_total", "Dead segments that were removed.")
-GARBAGE_STRAYS: Final = counter("dwfs_garbage_strays_total", "Shards without a record that were removed.")
+CONVERSIONS: Final = gauge(
+    "dwfs_conversions", "Directory trees being converted to another protection mode.", Label("state", CONVERSION_STATES)
+)
+ORPHANS: Final = gauge("dwfs_orphans", "Unlinked files that may still be open.")
+ORPHANS_REAPED: Final = counter("dwfs_orphans_reaped_total", "Unlinked files deleted after they were closed.")
+GARBAGE_SEGMENTS: Final = counter("dwfs_garbage_segments_total", "Dead segments removed by garbage collection.")
+GARBAGE_STRAYS: Final = counter("dwfs_garbage_strays_total", "Unreferenced shards removed by garbage collection.")
 REPACKED_SEGMENTS: Final = counter("dwfs_repacked_segments_total", "Segments written by compaction.")
 REPACKED: Final = counter("dwfs_repacked_bytes_total", "Bytes moved by compaction.")
 
-# ---- the log, the group and the state store ----
+# ---- Raft, the WAL and the state store ----
 
 RAFT_ROLES: Final = ("follower", "pre-candidate", "candidate", "leader")
-RAFT_ROLE: Final = gauge("dwfs_raft_role", "1 for the part that this node has.", Label("role", RAFT_ROLES))
-RAFT_TERM: Final = gauge("dwfs_raft_term", "The latest term that this node knows.")
-RAFT_HAS_LEADER: Final = gauge("dwfs_raft_has_leader", "1 while this node knows who leads.")
-RAFT_LEADERLESS: Final = gauge("dwfs_raft_leaderless_seconds", "How long no leader's word has come; 0 where it leads.")
-RAFT_VOTERS: Final = gauge("dwfs_raft_voters", "Nodes whose vote counts.")
-RAFT_LAST: Final = gauge("dwfs_raft_last_index", "The last entry of this node's log.")
-RAFT_COMMITTED: Final = gauge("dwfs_raft_committed_index", "The last entry that counts, as far as this node knows.")
-RAFT_APPLIED: Final = gauge("dwfs_raft_applied_index", "The last entry that is in this node's state.")
-RAFT_DURABLE: Final = gauge("dwfs_raft_durable_index", "The last entry that is in its state store's file.")
-RAFT_LAG: Final = gauge("dwfs_raft_follower_lag_entries", "Entries that a node lacks, as the leader knows.", _NODE)
-NODE_HEARD: Final = gauge("dwfs_node_connected", "1 while this node has a link to the other.", _NODE)
-WAL_SIZE: Final = gauge("dwfs_wal_size_bytes", "Bytes of the log's files.")
-WAL_RECORDS: Final = counter("dwfs_wal_records_total", "The number of the last record of the log.")
-WAL_SYNCS: Final = counter("dwfs_wal_syncs_total", "Syncs of the log.")
-WAL_SYNC_SECONDS: Final = histogram("dwfs_wal_sync_duration_seconds", "How long the disk of the log took to sync it.")
-WAL_BARRIERS: Final = counter("dwfs_wal_barriers_total", "Calls that waited for one, such as fsync.")
-STORE_PENDING_ROWS: Final = gauge("dwfs_store_pending_rows", "Rows that are not in the state store's file yet.")
-STORE_PENDING: Final = gauge("dwfs_store_pending_bytes", "Bytes in them.")
-STORE_CACHED_ROWS: Final = gauge("dwfs_store_cached_rows", "Rows of the file that are in memory, too.")
-STORE_CACHED: Final = gauge("dwfs_store_cached_bytes", "Bytes in them.")
-STORE_READS: Final = counter("dwfs_store_file_reads_total", "Rows looked for in the file: memory did not have them.")
-STORE_FLUSHES: Final = counter("dwfs_store_flushes_total", "Batches written to the file.")
-STORE_FLUSHED: Final = counter("dwfs_store_flushed_rows_total", "Rows in them.")
+RAFT_ROLE: Final = gauge("dwfs_raft_role", "1 for this node's current Raft role.", Label("role", RAFT_ROLES))
+RAFT_TERM: Final = gauge("dwfs_raft_term", "Latest Raft term known to this node.")
+RAFT_HAS_LEADER: Final = gauge("dwfs_raft_has_leader", "1 if this node knows the current leader.")
+RAFT_LEADERLESS: Final = gauge(
+    "dwfs_raft_leaderless_seconds", "Time since the last contact with a leader; 0 on the leader."
+)
+RAFT_VOTERS: Final = gauge("dwfs_raft_voters", "Number of voting nodes.")
+RAFT_LAST: Final = gauge("dwfs_raft_last_index", "Index of the last entry in this node's log.")
+RAFT_COMMITTED: Final = gauge("dwfs_raft_committed_index", "Index of the last committed entry known to this node.")
+RAFT_APPLIED: Final = gauge("dwfs_raft_applied_index", "Index of the last entry applied on this node.")
+RAFT_DURABLE: Final = gauge("dwfs_raft_durable_index", "Index of the last entry flushed to the state store file.")
+RAFT_LAG: Final = gauge(
+    "dwfs_raft_follower_lag_entries", "Log entries by which a follower is behind, as seen by the leader.", _NODE
+)
+NODE_HEARD: Final = gauge("dwfs_node_connected", "1 if this node is connected to the given node.", _NODE)
+WAL_SIZE: Final = gauge("dwfs_wal_size_bytes", "Total size of the WAL files.")
+WAL_RECORDS: Final = counter("dwfs_wal_records_total", "Sequence number of the last WAL record.")
+WAL_SYNCS: Final = counter("dwfs_wal_syncs_total", "WAL syncs to disk.")
+WAL_SYNC_SECONDS: Final = histogram("dwfs_wal_sync_duration_seconds", "Latency of WAL syncs to disk.")
+WAL_BARRIERS: Final = counter("dwfs_wal_barriers_total", "Requests that waited for a WAL sync, such as fsync.")
+STORE_PENDING_ROWS: Final = gauge("dwfs_store_pending_rows", "Rows not yet flushed to the state store file.")
+STORE_PENDING: Final = gauge("dwfs_store_pending_bytes", "Size of the rows not yet flushed to the state store file.")
+STORE_CACHED_ROWS: Final = gauge("dwfs_store_cached_rows", "State store rows cached in memory.")
+STORE_CACHED: Final = gauge("dwfs_store_cached_bytes", "Size of the state store rows cached in memory.")
+STORE_READS: Final = counter(
+    "dwfs_store_file_reads_total", "Row lookups that missed the cache and read the state store file."
+)
+STORE_FLUSHES: Final = counter("dwfs_store_flushes_total", "Batches flushed to the state store file.")
+STORE_FLUSHED: Final = counter("dwfs_store_flushed_rows_total", "Rows flushed to the state store file.")
 
-# ---- other regions; only the node that leads knows ----
+# ---- other regions; reported by the leader only ----
 
 _REGION: Final = Label("region", most=REGIONS_MAX)
-GEO_LAG: Final = gauge("dwfs_geo_lag_seconds", "For how long something has not crossed yet; 0: nothing waits.", _REGION)
-GEO_LAG_BYTES: Final = gauge("dwfs_geo_lag_bytes", "Bytes of file data that have not crossed yet.", _REGION)
-GEO_LAG_COMMANDS: Final = gauge("dwfs_geo_lag_commands", "Changes that have not crossed yet.", _REGION)
-GEO_ARRIVED: Final = counter("dwfs_geo_arrived_total", "Changes that came from the region.", _REGION)
-GEO_IN_TIME: Final = counter("dwfs_geo_arrived_in_time_total", "Those of them within region_lag_target_s.", _REGION)
-GEO_IN_TIME_SHARE: Final = gauge(
-    "dwfs_geo_in_time_ratio", "Their share, since this node began to follow the region; 1 while none has come.", _REGION
+GEO_LAG: Final = gauge(
+    "dwfs_geo_lag_seconds", "Replication lag between this region and the given one; 0 if nothing is pending.", _REGION
 )
-GEO_HEARD: Final = gauge("dwfs_geo_region_heard", "1: the region answers; 0: see dwd region ls.", _REGION)
+GEO_LAG_BYTES: Final = gauge("dwfs_geo_lag_bytes", "Bytes of file data awaiting replication.", _REGION)
+GEO_LAG_COMMANDS: Final = gauge("dwfs_geo_lag_commands", "Changes awaiting replication.", _REGION)
+GEO_ARRIVED: Final = counter("dwfs_geo_arrived_total", "Changes received from the region.", _REGION)
+GEO_IN_TIME: Final = counter(
+    "dwfs_geo_arrived_in_time_total", "Changes received from the region within region_lag_target_s.", _REGION
+)
+GEO_IN_TIME_SHARE: Final = gauge(
+    "dwfs_geo_in_time_ratio",
+    "Fraction of changes received within region_lag_target_s since this node began replicating from the region; "
+    "1 if none were received.",
+    _REGION,
+)
+GEO_HEARD: Final = gauge(
+    "dwfs_geo_region_heard", "1 if the region is reachable, otherwise 0; see dwd region ls.", _REGION
+)
 
 # ---- mounts, as the node sees them ----
 
 MOUNT_STATES: Final = ("connected", "away")
-MOUNTS: Final = gauge("dwfs_mounts", "Mounts of this node; away: they may come back.", Label("state", MOUNT_STATES))
-MOUNTS_EXCLUSIVE: Final = gauge("dwfs_mounts_exclusive", "Mounts with the lease to cache and to hold back.")
+MOUNTS: Final = gauge(
+    "dwfs_mounts",
+    "Mounts of this node by state; away means disconnected but able to reconnect.",
+    Label("state", MOUNT_STATES),
+)
+MOUNTS_EXCLUSIVE: Final = gauge(
+    "dwfs_mounts_exclusive", "Mounts with an exclusive lease, which allows caching and write-back."
+)
 LEASE_RECALLS: Final = counter(
-    "dwfs_lease_recalls_total", "Times that a mount's lease was taken back, for others came."
+    "dwfs_lease_recalls_total", "Leases recalled from a mount because another mount needed access."
 )
 FRESH_READS: Final = counter(
     "dwfs_fresh_reads_total",
-    "Reads of the namespace that may miss nothing, in a cluster: answered by the leader's lease, or after asking.",
+    "Linearizable metadata reads in a cluster, served under the leader's lease (lease) or after a round trip (asked).",
     Label("by", ("lease", "asked")),
 )
 
@@ -160,25 +209,23 @@ FRESH_READS: Final = counter(
 
 FINDING: Final = gauge(
     "dwfs_finding",
-    "Things that a code of dwd health stands for now; 0 while it is muted.",
+    "Number of items affected by each health code; 0 while the code is muted.",
     Label("code", tuple(CODES)),
 )
 FINDINGS: Final = gauge(
-    "dwfs_findings", "Codes that apply now and are not muted, by severity.", Label("severity", SEVERITIES)
+    "dwfs_findings", "Active health codes that are not muted, by severity.", Label("severity", SEVERITIES)
 )
-FINDINGS_MUTED: Final = gauge("dwfs_findings_muted", "Codes that apply now and are muted.")
+FINDINGS_MUTED: Final = gauge("dwfs_findings_muted", "Active health codes that are muted.")
 
 # ---- traces ----
 
 TRACE_FATES: Final = ("exported", "dropped")
 TRACE_SPANS: Final = counter(
     "dwfs_trace_spans_total",
-    "Spans of this node and its mounts: given to the collector, or dropped for there was no room.",
+    "Spans from this node and its mounts that were exported to the collector or dropped.",
     Label("fate", TRACE_FATES),
 )
-TRACE_FAILURES: Final = counter(
-    "dwfs_trace_export_failures_total", "Times that the collector did not take what it was given."
-)
+TRACE_FAILURES: Final = counter("dwfs_trace_export_failures_total", "Failed attempts to export spans to the collector.")
 
 NODE_METRICS: Final = (
     *(BUILD_INFO, VOLUME_INFO, SCRAPE_SECONDS),

@@ -1,19 +1,19 @@
-"""What a mount counts, as it tells its daemon (messages.Measured)."""
+"""The metrics that a mount reports to its daemon (see `Measured` in dwd.wire.messages)."""
 
 import msgspec
 
 
 class OperationTimes(msgspec.Struct, frozen=True, array_like=True):
-    """How long one kind of request of the kernel took, since the mount began: how many fell into each bucket."""
+    """The latency histogram of one FUSE operation since the mount started."""
 
     operation: str  # one of dwd.wire.metrics_mount.OPERATIONS
-    counts: tuple[int, ...]  # by dwd.wire.metric.SECONDS_BOUNDS, and what took longer
-    seconds: float  # all of them
+    counts: tuple[int, ...]  # one per bucket of dwd.wire.metric.SECONDS_BOUNDS, plus an overflow bucket
+    seconds: float  # total time
     failed: int
 
 
 class MountFigures(msgspec.Struct, frozen=True, array_like=True):
-    """What else a mount knows of itself. Fields are only ever added."""
+    """A mount's other counters and gauges. Fields may be added but never removed."""
 
     read_bytes: int = 0
     written_bytes: int = 0
@@ -22,9 +22,9 @@ class MountFigures(msgspec.Struct, frozen=True, array_like=True):
     connections: int = 0
     cpu_s: float = 0.0
     resident_bytes: int = 0
-    inode_hits: int = 0  # looked for among the inodes that it remembers, and found
+    inode_hits: int = 0  # inode cache
     inode_misses: int = 0
-    block_hits: int = 0  # the same of blocks of files
+    block_hits: int = 0  # block cache
     block_misses: int = 0
-    disk_hits: int = 0  # the same of reads in its disk cache
+    disk_hits: int = 0  # disk cache
     disk_misses: int = 0

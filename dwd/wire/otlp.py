@@ -1,7 +1,7 @@
-"""Spans as OpenTelemetry's protocol has them: the protobuf of ExportTraceServiceRequest, for POST /v1/traces.
+"""An OTLP encoder for spans: the ExportTraceServiceRequest protobuf for POST /v1/traces.
 
-Source: opentelemetry-proto v1, collector/trace/v1, trace/v1, common/v1, resource/v1. Why it is written here and not
-taken from an SDK: docs/adr/0013. A test reads it with the published classes.
+It follows opentelemetry-proto v1 (collector/trace/v1, trace/v1, common/v1, resource/v1). ADR 13 explains why no SDK is
+used. A test decodes the output with the published classes.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -13,15 +13,15 @@ from dwd.model.errors import BadConfig
 from dwd.model.trace import Span
 
 CONTENT_TYPE: Final = "application/x-protobuf"
-PORTS: Final = {"http": 80, "https": 443}  # of an endpoint that names none
-_VARINT, _FIXED64, _BYTES = 0, 1, 2  # of protobuf's wire types
+PORTS: Final = {"http": 80, "https": 443}  # default ports
+_VARINT, _FIXED64, _BYTES = 0, 1, 2  # protobuf wire types
 _STATUS_ERROR: Final = 2
 _MORE: Final = 0x80
 _SCOPE: Final = "dwfs"
 
 
 def parse_endpoint(text: str) -> SplitResult:
-    """Where spans are sent. Raises BadConfig: it is no http:// or https:// address."""
+    """Parse the collector's URL. Raises BadConfig if it is not a valid http:// or https:// URL."""
     try:
         found = urlsplit(text)
         port = found.port
@@ -31,12 +31,12 @@ def parse_endpoint(text: str) -> SplitResult:
         found.scheme in PORTS and is_host(found.hostname or "") and port != 0 and not (found.username or found.fragment)
     )
     if not sound or not text.isascii() or not text.isprintable() or " " in text:
-        raise BadConfig(f"{text!r} is no address such as http://127.0.0.1:4318/v1/traces")
+        raise BadConfig(f"{text!r} is not a valid URL; expected one such as http://127.0.0.1:4318/v1/traces")
     return found
 
 
 def encode_spans(groups: Iterable[tuple[Mapping[str, str], Sequence[Span]]]) -> bytes:
-    """A request: the spans of each resource, which its attributes (service.name, ...) describe."""
+    """Encode an export request from pairs of resource attributes (such as service.name) and spans."""
     return b"".join(_message(1, _resource_spans(about, spans)) for about, spans in groups)
 
 

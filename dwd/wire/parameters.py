@@ -1,4 +1,4 @@
-"""The fields of a request as parameters: what a command line, a REST query or a manual needs to know."""
+"""Descriptions of request fields as parameters, for the command line, REST queries and documentation."""
 
 from typing import Final
 
@@ -21,22 +21,22 @@ class Parameter:
     """One field of a request."""
 
     name: str
-    kind: type  # bool, int, float or str; of each value, if there may be many
+    kind: type  # bool, int, float or str; the element type if `many`
     summary: str
     required: bool
     positional: bool
     many: bool
-    choices: tuple[str, ...]  # empty: any
-    path: PathKind | None = None  # its text is a path, as dwd.model.shown writes it
+    choices: tuple[str, ...]  # empty: any value
+    path: PathKind | None = None  # set if the value is a path, escaped by dwd.model.shown
 
     @property
     def option(self) -> str:
-        """Its spelling on the command line."""
+        """The command-line option name."""
         return "--" + self.name.replace("_", "-")
 
 
 def parameters(request: type[msgspec.Struct]) -> tuple[Parameter, ...]:
-    """The parameters of a request, in the order of its fields."""
+    """Return the parameters of a request, in field order."""
     info = msgspec.inspect.type_info(request)
     invariant(isinstance(info, msgspec.inspect.StructType), "V2", request)
     return tuple(_parameter(field) for field in getattr(info, "fields", ()))
@@ -47,11 +47,11 @@ def _parameter(field: msgspec.inspect.Field) -> Parameter:
     many = isinstance(inner, msgspec.inspect.VarTupleType)
     if isinstance(inner, msgspec.inspect.VarTupleType):
         inner = inner.item_type
-    if isinstance(inner, msgspec.inspect.UnionType):  # X | None: absent is None
+    if isinstance(inner, msgspec.inspect.UnionType):  # X | None: an omitted value is None
         inner = next(part for part in inner.types if not isinstance(part, msgspec.inspect.NoneType))
     choices = tuple(str(value) for value in inner.values) if isinstance(inner, msgspec.inspect.LiteralType) else ()
     kind = str if choices else _KINDS.get(type(inner))
-    invariant(kind is not None, "V3", f"{field.name}: no command line can say a {inner}")
+    invariant(kind is not None, "V3", f"{field.name}: type {inner} cannot be given on the command line")
     path = extra.get("path")
     return Parameter(
         field.encode_name,
@@ -66,7 +66,7 @@ def _parameter(field: msgspec.inspect.Field) -> Parameter:
 
 
 def _unwrapped(info: msgspec.inspect.Type) -> tuple[dict[str, object], str, msgspec.inspect.Type]:
-    """What the Annotated of a field says, and the type under it."""
+    """Return a field's extra metadata, its description and the type inside Annotated."""
     if not isinstance(info, msgspec.inspect.Metadata):
         return {}, "", info
     schema = info.extra_json_schema or {}

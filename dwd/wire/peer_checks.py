@@ -1,8 +1,9 @@
-"""What another node or region may say: checked before anything is looked up or logged, as a mount's is (checks.py).
+"""Validation of messages from other nodes and regions, done before anything is looked up or logged.
 
-Rules: an operation that passes cannot make a key or a record that its format has no room for, and no apply() of it
-breaks an invariant: the log of a cluster is applied by every node, and one that none can apply would end them all. A
-node that lies in other ways is not defended against: members trust each other as Raft does. Pure.
+A valid operation cannot produce a key or record that overflows its format, and applying it cannot violate an invariant.
+This matters because every node applies the log, so one bad entry would stop them all. Other Byzantine behavior is not
+defended against: members trust each other, as Raft assumes. These functions are pure. See dwd.wire.checks for mount
+requests.
 """
 
 from typing import Final
@@ -31,22 +32,22 @@ from dwd.wire.region_messages import (
 )
 
 _SESSION_BYTES: Final = 16
-_NUMBER_MAX: Final = (1 << 63) - 1  # sums of two have a place in a key, too; epochs come to half of their room
+_NUMBER_MAX: Final = (1 << 63) - 1  # the sum of two still fits in a key; epochs can use half of their range
 
 
 def check_peer_request(request: PeerRequest) -> None:
-    """Whether every number is one that can be. Raises BadRequest."""
+    """Check that every number in a peer request is in range. Raises BadRequest."""
     if not isinstance(request, Forward):
         _check_numbers(request)
         return
     for one in request.operations:
         _check_session(one.operation.session if isinstance(one.operation, OpenSession) else one.session)
-        _check_numbers((one.request, one.answered, max(one.stamp, ~one.stamp)))  # a time may be before 1970
+        _check_numbers((one.request, one.answered, max(one.stamp, ~one.stamp)))  # a timestamp may be before 1970
         _check_operation(one.operation)
 
 
 def check_region_request(request: RegionRequest) -> None:
-    """The same of what another region asks; the bytes of a StoreThere are checked where they are stored."""
+    """Validate a request from another region. The data of a StoreThere is checked when it is stored."""
     match request:
         case ChangeThere() | StoreThere():
             _check_session(request.session)
@@ -62,7 +63,7 @@ def check_region_request(request: RegionRequest) -> None:
 
 
 def check_region_reply(reply: PeerReply) -> None:
-    """The same of what it answers: much of that is logged here."""
+    """Validate a reply from another region, much of which is written to the local log."""
     match reply:
         case Feed():
             _check_numbers(replace(reply, entries=()))
@@ -81,7 +82,7 @@ def check_region_reply(reply: PeerReply) -> None:
 
 
 def _timeless(inode: Inode) -> Inode:
-    """Its times may be before 1970."""
+    """Return the inode with its timestamps zeroed, since they may legitimately be negative."""
     return replace(inode, atime=0, mtime=0, ctime=0)
 
 
@@ -91,9 +92,9 @@ def _check_shipped(entry: Shipped) -> None:
 
 
 def _check_session(session: SessionId) -> None:
-    """Nothing is done without one, but for the opening of one."""
+    """Check the length of a session id. Every operation has one, or opens one."""
     if len(session) != _SESSION_BYTES:
-        raise BadRequest(f"a session id has {_SESSION_BYTES} bytes")
+        raise BadRequest(f"a session id must be {_SESSION_BYTES} bytes")
 
 
 def _check_operation(operation: Operation) -> None:
@@ -119,7 +120,7 @@ def _check_operation(operation: Operation) -> None:
 
 
 def _check_numbers(value: object) -> None:
-    """No number in it is negative, or longer than any field has room for."""
+    """Check recursively that no integer is negative or too large for a stored field."""
     if isinstance(value, int):
         if not 0 <= value <= _NUMBER_MAX:
             raise BadRequest(f"{value} is not between 0 and {_NUMBER_MAX}")

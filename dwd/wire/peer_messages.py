@@ -1,9 +1,14 @@
-"""Messages between the daemons of a cluster: the greeting, Raft's messages, calls and their replies, joining.
+"""The protocol between the daemons of a cluster: handshake, Raft messages, RPCs and joining.
 
-Rules: the first frame of a connection is PeerHello; its version range and its purpose decide what may follow. RAFT:
-Raft's messages, one way. CALLS: requests and replies, matched by the frames' correlation. BRICKS: see brick_messages.
-JOIN: for who has no certificate yet: AuthorityRequest, JoinRequest and JoinRegion
-only. REGION: for nodes of other regions, see region_messages. Tags and the order of fields are a format.
+The first frame on a connection is PeerHello. Its version range and purpose determine what may follow:
+
+- RAFT: Raft messages, in one direction.
+- CALLS: requests and replies, matched by the frame's correlation id.
+- BRICKS: see dwd.wire.brick_messages.
+- JOIN: only AuthorityRequest, JoinRequest and JoinRegion, for peers without a certificate.
+- REGION: for nodes of other regions; see dwd.wire.region_messages.
+
+Tags and field order are part of the wire format.
 """
 
 from enum import IntEnum
@@ -47,27 +52,29 @@ from dwd.wire.region_messages import (
 )
 
 PEER_PROTOCOL_LEAST: Final = 1
-# 2: FoundDamaged; 3: Traced, authorities; 4: regions; 5: packed, votes; 6: digests; 7: strong reads, shards set aside;
-# 8: trees of digests
+# Added by version: 2: FoundDamaged; 3: Traced, CA rotation; 4: regions; 5: compression, votes; 6: digests; 7: strong
+# reads, shard quarantine; 8: Merkle trees.
 PEER_PROTOCOL_MOST: Final = 8
 TRACED_SINCE: Final = 3
 _DIGEST_BYTES: Final = 16
 
 
 class Purpose(IntEnum):
-    """What a connection is for."""
+    """The purpose of a peer connection."""
 
     RAFT = 1
     CALLS = 2
     BRICKS = 3
     JOIN = 4
-    REGION = 5  # of a node of another region
+    REGION = 5  # from a node of another region
 
 
 class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The first message of a connection: `least` to `most` are protocol versions, `volume` the one that is called.
+    """The first message on a connection.
 
-    `node` is who calls, and 0 for one that joins. That of another region is one of the volume in its certificate.
+    `least` to `most` is the range of supported protocol versions, and `volume` is the volume being called. `node` is
+    the caller, or 0 when joining. For a caller in another region, it is a node of the volume in the caller's
+    certificate.
     """
 
     least: int
@@ -78,71 +85,71 @@ class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Forwarded(msgspec.Struct, frozen=True, array_like=True):
-    """An operation that a follower was asked for; the leader chooses its time."""
+    """An operation that a follower forwards to the leader, which assigns its time."""
 
     session: SessionId
     request: RequestNumber
     answered: RequestNumber
     operation: Operation
-    stamp: int = 0  # as of a command; only where all nodes know leases
+    stamp: int = 0  # as in a Command; used only if all nodes support leases
 
 
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Operations to be logged, in this order -> Accepted, or NotLeading: nothing was logged."""
+    """Append operations to the log, in order. Reply: Accepted, or NotLeading if nothing was appended."""
 
     operations: tuple[Forwarded, ...]
-    durable: bool = False  # answer when they are on the leader's disk; an older one passes this over
+    durable: bool = False  # reply once they are on the leader's disk; older leaders ignore this
 
 
 class FetchSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The next bytes of a snapshot's content -> SnapshotPiece, the bytes as payload; none: that was all."""
+    """Fetch the next chunk of a snapshot. Reply: SnapshotPiece, whose payload is empty at the end."""
 
     id: bytes
     offset: int
 
 
 class LetGo(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """No mount of the sending node holds these orphans any more -> PeerDone."""
+    """Report that no mount of the sending node holds these orphans any longer. Reply: PeerDone."""
 
     numbers: tuple[InodeNumber, ...]
 
 
 class AskStateHash(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The leader compares replicas: the hash of the entries that end with this one -> StateHash."""
+    """Get the hash of the entries ending at `end`, so the leader can compare replicas. Reply: StateHash."""
 
     end: LogIndex
 
 
 class JudgedState(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The majority has this hash: who has another is to end itself -> PeerDone."""
+    """Announce the majority's state hash. A node with a different hash must stop. Reply: PeerDone."""
 
     end: LogIndex
     digest: bytes
-    odd: tuple[NodeId, ...] = ()  # who is known to have another
+    odd: tuple[NodeId, ...] = ()  # nodes known to have a different hash
     rows: bytes = b""  # as in StateHash
 
 
 class AdminCall(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """A verb that the leader answers; `arguments` as in the admin protocol -> AdminAnswer."""
+    """Run an admin command on the leader; `arguments` is as in the admin protocol. Reply: AdminAnswer."""
 
     verb: str
     arguments: bytes
 
 
 class RenewRequest(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """A new certificate for the sending node -> Renewed."""
+    """Request a new certificate for the sending node. Reply: Renewed."""
 
     csr: bytes  # PEM
 
 
 class AuthorityRequest(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Who joins asks for the certificate that its token has the fingerprint of -> AuthorityAnswer."""
+    """Request the CA certificate whose fingerprint is in the join token. Reply: AuthorityAnswer."""
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """A node wants in -> JoinAccepted. Asked again with the same key after a lost reply, it gets the same answer."""
+    """Join the cluster. A retry with the same key gets the same reply. Reply: JoinAccepted."""
 
-    secret: bytes  # of the token
+    secret: bytes  # from the join token
     csr: bytes  # PEM
     name: str
     address: str
@@ -153,24 +160,24 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class FoundDamaged(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """The sending node could not read these shards from bricks that are there: the leader mends them -> PeerDone."""
+    """Report shards that could not be read from online bricks, for the leader to repair. Reply: PeerDone."""
 
     shards: tuple[tuple[SegmentId, ShardIndex], ...]
 
 
 class Traced(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """A request that is traced, in an envelope; the same about bricks. `context`: dwd.model.trace."""
+    """An envelope that adds a trace context (dwd.model.trace) to a peer or brick request."""
 
     context: bytes
     request: msgspec.Raw
 
 
 class AskAuthority(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Which authorities the other node takes, and what it shows -> AuthorityStanding."""
+    """Ask which CAs the node trusts and which issued its certificate. Reply: AuthorityStanding."""
 
 
 class TakeAuthority(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """An authority that is to come, with its key: the other node keeps it, durably -> PeerDone."""
+    """Deliver the next CA certificate and key, which the node stores durably. Reply: PeerDone."""
 
     certificate: bytes  # PEM
     key: bytes  # PEM
@@ -196,14 +203,14 @@ PeerRequest: TypeAlias = (
 
 
 class PeerWelcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
-    """The answer to PeerHello: the version that both speak, and who this is."""
+    """The reply to PeerHello: the negotiated protocol version and the responding node."""
 
     protocol: int
     node: NodeId
 
 
 class PeerFailed(msgspec.Struct, frozen=True, array_like=True, tag=33):
-    """The request was refused or failed. `number` is an errno, of the system where there was one; 0: none."""
+    """The request was refused or failed. `number` is an errno, or 0 if there is none."""
 
     code: str
     number: int
@@ -211,60 +218,63 @@ class PeerFailed(msgspec.Struct, frozen=True, array_like=True, tag=33):
 
 
 class PeerDone(msgspec.Struct, frozen=True, array_like=True, tag=34):
-    """Done, with nothing to say."""
+    """An empty success reply."""
 
 
 class Accepted(msgspec.Struct, frozen=True, array_like=True, tag=35):
-    """The operations stand in the leader's log, and are on their way."""
+    """The operations were appended to the leader's log and are being replicated."""
 
-    durable: bool = False  # they are on its disk, and it led still when they were
+    durable: bool = False  # they reached the leader's disk while it was still the leader
 
 
 class NotLeading(msgspec.Struct, frozen=True, array_like=True, tag=36):
-    """The operations were not logged: this node does not lead. `leader`: who does, 0 if it is not known here."""
+    """The operations were not appended because this node is not the leader. `leader` is 0 if unknown."""
 
     leader: NodeId
 
 
 class SnapshotPiece(msgspec.Struct, frozen=True, array_like=True, tag=37):
-    """The payload is the bytes; `checksum` is their XXH3-64."""
+    """A snapshot chunk, in the payload, with its XXH3-64 checksum."""
 
     checksum: int
 
 
 class StateHash(msgspec.Struct, frozen=True, array_like=True, tag=38):
-    """The hash that was asked for; empty: there is none here, or not any more."""
+    """The requested state hash; `digest` is empty if this node does not have it, or no longer does."""
 
     digest: bytes
-    to_come: bool = False  # that entry is not applied here yet
-    rows: bytes = b""  # the hash of the rows that were written; empty: not known
+    to_come: bool = False  # the entry has not been applied here yet
+    rows: bytes = b""  # hash of the rows written; empty if unknown
 
 
 def hash_parts(state_hash: bytes) -> tuple[bytes, bytes]:
-    """Of commands and outcomes, and of rows. They travel apart: who does not know the second compares the first."""
+    """Split a state hash into the hash of commands and outcomes and the hash of rows.
+
+    They are sent separately, so that a node without the second can still compare the first.
+    """
     return state_hash[:_DIGEST_BYTES], state_hash[_DIGEST_BYTES:]
 
 
 class AdminAnswer(msgspec.Struct, frozen=True, array_like=True, tag=39):
-    """The report of a verb, as in the admin protocol."""
+    """The response of an admin command, encoded as in the admin protocol."""
 
     report: bytes
 
 
 class Renewed(msgspec.Struct, frozen=True, array_like=True, tag=40):
-    """A certificate (PEM)."""
+    """The renewed certificate (PEM)."""
 
     certificate: bytes
 
 
 class AuthorityAnswer(msgspec.Struct, frozen=True, array_like=True, tag=41):
-    """The certificate of the cluster's authority (PEM): worth as much as its fingerprint is trusted."""
+    """The cluster's CA certificate (PEM). The receiver must check it against a trusted fingerprint."""
 
     certificate: bytes
 
 
 class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=42):
-    """What a new node must know."""
+    """The identity, credentials and cluster configuration for a new node."""
 
     node: NodeId
     volume: VolumeId
@@ -278,12 +288,12 @@ class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=42):
 
 
 class AuthorityStanding(msgspec.Struct, frozen=True, array_like=True, tag=43):
-    """Which authorities a node has to do with; each is a fingerprint: SHA-256 of its certificate."""
+    """A node's CA state. Each CA is identified by the SHA-256 fingerprint of its certificate."""
 
-    trusted: tuple[bytes, ...]  # the first signs
-    shows: bytes  # that issued its certificate; empty: none of these
-    holds: tuple[bytes, ...]  # of which it has the key
-    current: bool  # every connection that it has dialled shows that certificate
+    trusted: tuple[bytes, ...]  # the first is the signing CA
+    shows: bytes  # the issuer of the node's certificate; empty if it is none of these
+    holds: tuple[bytes, ...]  # the CAs whose key the node has
+    current: bool  # all of the node's outbound connections use that certificate
 
 
 PeerReply: TypeAlias = (
@@ -313,67 +323,67 @@ _raft_decoder: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder
 
 
 def encode_peer(message: PeerHello | PeerRequest | PeerReply | Message) -> bytes:
-    """The body of a frame."""
+    """Encode a message as a frame body."""
     return _encoder.encode(message)
 
 
 def decode_hello(body: bytes) -> PeerHello:
-    """Read the first message of a connection. Raises BadRequest: it is none."""
+    """Decode the first message of a connection. Raises BadRequest if it is malformed."""
     try:
         return _hello_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a greeting: {error}") from error
+        raise BadRequest(f"malformed peer hello: {error}") from error
 
 
 def decode_peer_request(body: bytes) -> PeerRequest:
-    """Read a request. Raises BadRequest: it is none."""
+    """Decode a peer request. Raises BadRequest if it is malformed."""
     try:
         return _request_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a peer's request: {error}") from error
+        raise BadRequest(f"malformed peer request: {error}") from error
 
 
 def in_envelope(body: bytes, context: bytes) -> bytes:
-    """The body of a frame with a request that is traced."""
+    """Wrap an encoded request in a trace envelope."""
     return _encoder.encode(Traced(context, msgspec.Raw(body)))
 
 
 def checked_context(traced: Traced) -> bytes:
-    """Its context. Raises BadRequest: it is none."""
+    """Return the envelope's trace context. Raises BadRequest if its length is wrong."""
     if len(traced.context) != CONTEXT_BYTES:
-        raise BadRequest(f"the context of a trace has {CONTEXT_BYTES} bytes")
+        raise BadRequest(f"a trace context must be {CONTEXT_BYTES} bytes")
     return traced.context
 
 
 def decode_traced_peer_request(body: bytes) -> tuple[PeerRequest, bytes]:
-    """Read a request, and the context that it came with; empty: it is not traced. Raises BadRequest: it is none."""
+    """Decode a peer request and its trace context (empty if untraced). Raises BadRequest if malformed."""
     try:
         message = _traced_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a peer's request: {error}") from error
+        raise BadRequest(f"malformed peer request: {error}") from error
     if isinstance(message, Traced):
         return decode_peer_request(bytes(message.request)), checked_context(message)
     return message, b""
 
 
 def decode_peer_reply(body: bytes) -> PeerReply:
-    """Read a reply. Raises BadRequest: it is none."""
+    """Decode a peer reply. Raises BadRequest if it is malformed."""
     try:
         return _reply_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a peer's reply: {error}") from error
+        raise BadRequest(f"malformed peer reply: {error}") from error
 
 
 def decode_raft(body: bytes) -> Message:
-    """Read one of Raft's messages. Raises BadRequest: it is none."""
+    """Decode a Raft message. Raises BadRequest if it is malformed."""
     try:
         return _raft_decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a Raft message: {error}") from error
+        raise BadRequest(f"malformed Raft message: {error}") from error
 
 
-def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one line a version
-    """The oldest version that has this request."""
+def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one case per version
+    """Return the oldest protocol version that supports a request."""
     match request:
         case BeginComparing() | AskSubtrees() | AskLeaves():
             return 8
@@ -394,16 +404,16 @@ def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one line a vers
 
 
 def agreed_protocol(hello: PeerHello) -> int:
-    """The newest version that both speak.
+    """Return the newest protocol version that both sides support.
 
     Raises:
-        ProtocolMismatch: there is none.
+        ProtocolMismatch: they have no version in common.
     """
     version = min(hello.most, PEER_PROTOCOL_MOST)
     if version < max(hello.least, PEER_PROTOCOL_LEAST):
-        older = "calls" if hello.most < PEER_PROTOCOL_MOST else "answers"  # both read this: neither is "this one"
+        older = "calls" if hello.most < PEER_PROTOCOL_MOST else "answers"  # both sides show this, so avoid "this node"
         raise ProtocolMismatch(
-            f"the node that calls speaks protocol versions {hello.least} to {hello.most}, the one that answers "
-            f"{PEER_PROTOCOL_LEAST} to {PEER_PROTOCOL_MOST}: bring the one that {older} up to date"
+            f"the node that calls supports protocol versions {hello.least} to {hello.most}, but the node that "
+            f"answers supports {PEER_PROTOCOL_LEAST} to {PEER_PROTOCOL_MOST}: upgrade the node that {older}"
         )
     return version

@@ -1,9 +1,9 @@
-"""What may leave a site in a bug report: never a secret; and, where it is asked for, no name, address or path.
+"""Redaction for support bundles: always removes secrets and, on request, names, addresses and paths.
 
-Rules: of free text what is known to be harmless stays, and all else goes: numbers, and the words that the sources of
-this program have. So a name that nobody thought of is hidden, too. What is hidden gets a pseudonym, always the same
-within a report (name-3, address-1, /name-4/name-5), so what belongs together can still be seen. Pseudonyms are given in
-the order of appearance, so nobody finds the name by trying.
+Free text is filtered by an allowlist: only numbers and words that occur in this program's source are kept, so
+unexpected names are hidden too. Each hidden value gets a pseudonym that is consistent within a bundle (name-3,
+address-1, /name-4/name-5), so related items can still be correlated. Pseudonyms are numbered in order of appearance, so
+they cannot be reversed by guessing.
 """
 
 import ipaddress
@@ -14,8 +14,8 @@ from typing import Final, TypeAlias
 Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
 
 HIDDEN: Final = "[secret]"
-SECRET_CHARACTERS_MIN: Final = 8  # a shorter one would be found in everything
-# Fields of reports whose whole text is a name, an address or a path
+SECRET_CHARACTERS_MIN: Final = 8  # a shorter secret would match too much ordinary text
+# Response fields whose entire value is a name, an address or a path.
 _NAMED: Final = frozenset(
     {
         *("path", "paths", "label", "name", "address", "addresses", "listen", "region", "zone", "rack", "domain"),
@@ -23,7 +23,7 @@ _NAMED: Final = frozenset(
         *("metrics_listen", "metrics_token_file", "brick_paths", "admin_group", "brick", "bricks", "differing_paths"),
     }
 )
-# Fields whose whole text is the kernel's or a release's own
+# Fields whose entire value comes from the kernel or a software release.
 _HARMLESS: Final = frozenset(
     {
         *("limits", "io", "pressure", "waits_in", "libraries", "kernel_numbers", "machine", "python", "file_system"),
@@ -32,11 +32,11 @@ _HARMLESS: Final = frozenset(
 )
 _PATTERNS: Final = (
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----[\s\S]*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)",
-    r"(?i:\bdw[jr][0-9]+\.[a-z2-7]+)",  # dwd.codec.join_token: of nodes and of regions
+    r"(?i:\bdw[jr][0-9]+\.[a-z2-7]+)",  # node and region join tokens (dwd.codec.join_token)
     r"(?i:\b(?:Bearer|Basic) +[^\s\"']+)",
-    r"(?<=://)[^/\s@]+(?=@)",  # a user and a password before a host
-    r"(?<=/ui/#)[^\s\"']+",  # the login of `dwd ui`
-    r"(?<=\S\?)[\w.-]+=[^\s\"']+",  # the query of an address: collectors of traces take their keys there
+    r"(?<=://)[^/\s@]+(?=@)",  # user and password in a URL
+    r"(?<=/ui/#)[^\s\"']+",  # the login token of `dwd ui`
+    r"(?<=\S\?)[\w.-]+=[^\s\"']+",  # a URL query string, where trace collectors take API keys
 )
 _NUMBER: Final = re.compile(
     r"[+-]?\d[\d.,:+\-TZ%/]*(?:(?:a|b|rc|post|dev)\d+|ns|us|ms|s|m|h|d|B|[KMGTP]iB|%)?|0x[0-9a-f]{1,4}"
@@ -50,19 +50,19 @@ _WORD: Final = re.compile(_RUN)
 
 
 def words(source: str) -> Iterator[str]:
-    """The words of a source, as text is cut into them."""
+    """Yield the words of a source file, tokenized in the same way as text to be redacted."""
     for token in _WORD.findall(source):
         yield token.strip(_ENDS)
 
 
 class Redactor:
-    """Takes away what may not leave. One for each report, so that its pseudonyms agree."""
+    """A filter for sensitive text. Use one instance per bundle, so that pseudonyms are consistent."""
 
     def __init__(self, secrets: Iterable[str], *, vocabulary: Container[str] | None, places: Mapping[str, str]) -> None:
-        """Begin a report.
+        """Create a redactor for one bundle.
 
-        `vocabulary`: the words that stay; None: all do but secrets. `places`: folders of programs, as they may be
-        called ("/usr/lib/python3.11" → "<python>"): what lies below them has no names of people.
+        `vocabulary` holds the words to keep; with None, only secrets are removed. `places` maps program directories to
+        display names ("/usr/lib/python3.11" → "<python>"); paths below them contain no personal names and are kept.
         """
         known = sorted({one for one in secrets if len(one) >= SECRET_CHARACTERS_MIN}, key=len, reverse=True)
         self._secrets: Final = re.compile("|".join([*map(re.escape, known), *_PATTERNS]))
@@ -74,16 +74,16 @@ class Redactor:
         self._pattern = _pattern(())
 
     def learn(self, names: Iterable[str]) -> None:
-        """These are names, addresses or paths, wherever they stand, also if they are words that would stay."""
+        """Register names, addresses or paths to hide everywhere, even if they are in the vocabulary."""
         self._known.update(name for name in names if name.strip() and not name.isdigit())
         self._pattern = _pattern(self._known)
 
     def learn_from(self, value: Json) -> None:
-        """Learn what the named fields of a report hold."""
+        """Register the values of a response's name, address and path fields."""
         self.learn(_named(value, ""))
 
     def value(self, value: Json, *, named: bool = False) -> Json:
-        """A report, or a part of one. Its keys are ours and stay."""
+        """Redact a JSON value recursively. Keys are defined by this program and are kept."""
         if isinstance(value, str):
             return self.whole(value) if named else self.text(value)
         if isinstance(value, list):
@@ -95,16 +95,16 @@ class Redactor:
         return value
 
     def whole(self, text: str) -> str:
-        """A text that is a name, an address or a path from its first to its last character."""
+        """Redact a string that is entirely a name, an address or a path."""
         text = self._secrets.sub(HIDDEN, text)
         if self._vocabulary is None or not text.strip():
             return text
-        if ", " in text or "://" in text:  # several, in a setting; or where a page is
+        if ", " in text or "://" in text:  # a list in a setting, or a URL
             return self.text(text)
         return self._address(text) or self._path(text)
 
     def text(self, text: str) -> str:
-        """A text for people."""
+        """Redact free text."""
         text = self._secrets.sub(HIDDEN, text)
         return text if self._vocabulary is None else self._pattern.sub(self._replacement, text)
 
@@ -140,7 +140,7 @@ class Redactor:
         return kept or _NUMBER.fullmatch(token) is not None
 
     def _path(self, path: str, stays: Callable[[str], bool] = lambda _: False) -> str:
-        """Part by part, so that what lies in one folder can be seen to."""
+        """Redact a path by component, so that paths in one directory keep a common prefix."""
         for place, called in self._places:
             if path.startswith(place + "/"):
                 return called + path[len(place) :]
@@ -156,7 +156,7 @@ class Redactor:
         return f"{scheme}://{shown}{slash}{self._path(path, self._stays)}"
 
     def _address(self, text: str) -> str:
-        """HOST or HOST:PORT, if the host is a number; empty: it is none."""
+        """Redact HOST or HOST:PORT if the host is an IP address or a known name; otherwise return ""."""
         bracketed = re.fullmatch(r"\[([^\]]+)\](:\d+)?", text)
         host, port = (bracketed[1], bracketed[2] or "") if bracketed else (text, "")
         if bracketed is None and text.count(":") == 1:
@@ -180,7 +180,7 @@ class Redactor:
 
 
 def _pattern(known: Iterable[str]) -> re.Pattern[str]:
-    """What a text is cut into: known names, the longest first, and then words."""
+    """Return the tokenizer pattern: known names, longest first, and then words."""
     names = "|".join(map(re.escape, sorted(known, key=len, reverse=True)))
     known_group = rf"(?P<known>(?<!\w)(?:{names})(?!\w))|" if names else ""
     return re.compile(rf"{known_group}(?P<url>{_URL})|{_SIX}|{_RUN}")

@@ -1,8 +1,9 @@
-"""Messages between regions: how one joins, what it fetches from another, and what they tell each other of all.
+"""The protocol between regions: joining, replication, resync and membership gossip.
 
-Rules: JOIN has JoinRegion, for who has a token and is not known yet; REGION has the others, for a node that showed a
-certificate of a region that is. A region that lacks something asks for it; nobody is sent anything unasked. Tags and
-the order of fields are a format, and share the numbers of peer_messages.py.
+A JOIN connection carries JoinRegion, from a cluster that has a token but is not yet a member. A REGION connection
+carries the other requests, from a node with a member region's certificate. Replication is pull-based: a region requests
+what it lacks, and nothing is sent unsolicited. Tags and field order are part of the wire format, and the tag space is
+shared with dwd.wire.peer_messages.
 """
 
 from typing import Final, TypeAlias
@@ -26,102 +27,104 @@ from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
 from dwd.namespace.sync_messages import Begun, Copied, Portion, Wanted
 from dwd.wire.messages import Mutation
 
-FEED_ROWS_MAX: Final = 1024  # of one answer: it is cut there
+FEED_ROWS_MAX: Final = 1024  # per reply, which is truncated at this limit
 FEED_BYTES_MAX: Final = 1 << 20  # likewise
-FEED_WAIT_S_MAX: Final = 30.0  # refuse
-PACKED_SINCE: Final = 5  # version of the protocol
-PACKED_AT_ONCE_BYTES: Final = 32 * KIB  # more is packed and unpacked in a thread
-REGION_BODY_BYTES_MAX: Final = SEGMENT_BYTES_MAX + (1 << 20)  # drop the connection; of a question, or a change
+FEED_WAIT_S_MAX: Final = 30.0  # a longer wait is refused
+PACKED_SINCE: Final = 5  # first protocol version with compression
+PACKED_AT_ONCE_BYTES: Final = 32 * KIB  # larger messages are compressed and decompressed in a thread
+REGION_BODY_BYTES_MAX: Final = SEGMENT_BYTES_MAX + (1 << 20)  # a larger request drops the connection
 
 
 class JoinRegion(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """Another cluster wants to be a region -> RegionAccepted. Asked again by the same, it is the same region."""
+    """Join the group as a region. A retry from the same cluster is idempotent. Reply: RegionAccepted."""
 
-    secret: bytes  # of the token
+    secret: bytes  # from the join token
     volume: VolumeId
-    name: str  # empty: it is to be given one
-    addresses: tuple[str, ...]  # where its nodes listen
+    name: str  # empty: a name is assigned
+    addresses: tuple[str, ...]  # the listen addresses of its nodes
     authority: bytes  # PEM
-    witness: bool = False  # it is to vote, and to have no data
+    witness: bool = False  # the region votes but stores no data
 
 
 class AskFeed(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """The commands that the other region took behind `after` -> Feed, at once or when there are some."""
+    """Long-poll for the commands that the remote region accepted after `after`. Reply: Feed."""
 
     after: LogIndex
-    wait: float  # seconds, at most
-    rate: int = 0  # bytes a second that the answer may come at; 0: no bound. As in all that ask for much
-    origin: RegionId = NO_REGION  # of a witness: the commands that it keeps of this region, which may be lost
-    stream: int = 0  # questions of one stream get what follows the answer before, whatever `after` says; 0: of none
+    wait: float  # maximum wait in seconds
+    rate: int = 0  # rate limit for the reply in bytes/s, as in all bulk requests; 0: unlimited
+    origin: RegionId = NO_REGION  # to a witness: the region, possibly lost, whose stored commands are wanted
+    stream: int = 0  # requests in a stream continue from the previous reply and ignore `after`; 0: no stream
 
 
 class FetchSegment(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """The bytes of the segment that a command of the feed names -> SegmentBytes, the bytes as payload."""
+    """Fetch the segment that a replicated command refers to. Reply: SegmentBytes."""
 
-    index: LogIndex  # of that command
+    index: LogIndex  # log index of that command
     rate: int = 0
-    exact: bool = False  # who asks can do without some; an older region gets what stands in their place
+    exact: bool = False  # the caller accepts missing ranges; an older region gets substitute bytes
 
 
 class AskRegions(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """What the sending region knows of all, and wants to know of the other -> KnownRegions."""
+    """Exchange what each side knows about all regions. Reply: KnownRegions."""
 
     regions: tuple[PutRegion, ...]
-    coming: tuple[LogIndex, int] | None = None  # it takes a whole sync up to that index, and lacks about so many bytes
-    awaits_cut: bool = False  # so the other is to say once more how much it has seen (dwd.namespace.cuts)
+    coming: tuple[LogIndex, int] | None = None  # full resync in progress: target index, approximate bytes left
+    awaits_cut: bool = False  # asks the receiver to announce again how much it has seen (dwd.namespace.cuts)
 
 
 class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """The sending region has the other's feed up to here, durably: it is not kept for it any more -> PeerDone."""
+    """Acknowledge the feed as durable up to `index`, so it need not be kept for the sender. Reply: PeerDone."""
 
     index: LogIndex
-    homes: tuple[tuple[RealmId, int, RegionId], ...] = ()  # realms that others have taken over: epoch, and home
-    passes: bool = False  # it knows that what follows a passable command may count (dwd.namespace.passing)
+    homes: tuple[tuple[RealmId, int, RegionId], ...] = ()  # realms taken over by others: id, epoch, primary
+    # the sender knows that entries after a passable command may be committed (dwd.namespace.passing)
+    passes: bool = False
 
 
 class BeginSync(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """Open a snapshot of the other region's state, in the place of any that was open for us -> SyncBegun."""
+    """Open a snapshot of the remote state, replacing any already open for the sender. Reply: SyncBegun."""
 
-    cut: bool = False  # its active-active realms are to be copied: as far as they are settled (dwd.namespace.cuts)
+    cut: bool = False  # also copy active-active realms, up to their causally stable cut (dwd.namespace.cuts)
 
 
 class AskSync(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """A question about that snapshot -> SyncAnswer. May be asked again."""
+    """Read from the snapshot opened by BeginSync. Safe to retry. Reply: SyncAnswer."""
 
     sync: int
     wanted: Wanted
     rate: int = 0
-    weigh: Copied | None = None  # it is to be said, too, how many bytes the whole sync has to bring beside these
+    weigh: Copied | None = None  # also estimate the bytes that the full resync must transfer beyond these
 
 
 class FetchFiles(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Ranges of files, each at its place -> SegmentBytes, the bytes as payload."""
+    """Fetch file ranges, each at its given offset in the payload. Reply: SegmentBytes."""
 
     files: tuple[FileData, ...]
     length: int
     rate: int = 0
-    moment: LogIndex | None = None  # of the other's log (dwd.namespace.missing); None: an older region gets them as now
-    origin: Origin | None = None  # the moment is of a third region's log
+    # a position in the receiver's log (dwd.namespace.missing); None, from an older region: the current data
+    moment: LogIndex | None = None
+    origin: Origin | None = None  # set if `moment` refers to a third region's log
 
 
 class CloseRealm(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """The sending region is about to take a realm over that the other is the home of -> RealmClosed."""
+    """Ask the primary region to freeze a realm that the sender is about to take over. Reply: RealmClosed."""
 
     realm: RealmId
     epoch: int
 
 
 class ChangeThere(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """A change that a mount of the sending region asks for -> ChangedThere. Sent again, it happens once."""
+    """Forward a mount's change to the primary region. Retries are applied once. Reply: ChangedThere."""
 
-    session: SessionId  # of the mount
+    session: SessionId  # the mount's session
     request: RequestNumber
     answered: RequestNumber
     operation: Mutation
 
 
 class StoreThere(msgspec.Struct, frozen=True, array_like=True, tag=25):
-    """Bytes of files, likewise; ranges point into `data` -> ChangedThere."""
+    """Forward a mount's file data, like ChangeThere. The ranges point into `data`. Reply: ChangedThere."""
 
     session: SessionId
     request: RequestNumber
@@ -131,42 +134,45 @@ class StoreThere(msgspec.Struct, frozen=True, array_like=True, tag=25):
 
 
 class AskWord(msgspec.Struct, frozen=True, array_like=True, tag=26):
-    """The sending region is the home of realms that fail over: does the other stand by it? -> Word."""
+    """Ask a region to confirm the sender as primary of realms with automatic failover. Reply: Word."""
 
-    realms: tuple[tuple[RealmId, int], ...]  # each with its epoch; none: is there a way to it at all?
+    realms: tuple[tuple[RealmId, int], ...]  # each with its epoch; empty: only test reachability
 
 
 class AskVote(msgspec.Struct, frozen=True, array_like=True, tag=27):
-    """The sending region would take the place of a home -> Vote."""
+    """Request a vote for the sender to replace a primary region. Reply: Vote."""
 
     ballot: Ballot
-    trial: bool  # only ask whether it would have it
+    trial: bool  # pre-vote: only ask whether the vote would be granted
 
 
 class PackedRequest(msgspec.Struct, frozen=True, array_like=True, tag=28):
-    """Another request, made smaller -> as that one."""
+    """A compressed request. The reply is that of the request inside."""
 
     packed: bytes  # dwd.codec.packing
 
 
 class AskSessions(msgspec.Struct, frozen=True, array_like=True, tag=29):
-    """Whose mounts changed something in the sending region: which are still there -> SessionsThere."""
+    """Ask which of these mount sessions, whose changes were forwarded, still exist. Reply: SessionsThere."""
 
     sessions: tuple[SessionId, ...]
-    orphans: tuple[InodeNumber, ...] = ()  # of the sending region: which of them may such mounts still write to
+    orphans: tuple[InodeNumber, ...] = ()  # the sender's orphans that those mounts may still write to
 
 
 class AskDigests(msgspec.Struct, frozen=True, array_like=True, tag=30):
-    """What the realms of the other region come to -> RealmDigests; refused unless both have the same changes.
+    """Get the digests of the remote region's realms. Reply: RealmDigests.
 
-    Only regions of protocols 6 and 7 ask it.
+    Refused unless both regions have applied the same changes. Only regions on protocol versions 6 and 7 send it.
     """
 
-    position: Seen  # of the sending region (dwd.namespace.comparing)
+    position: Seen  # the sender's position (dwd.namespace.comparing)
 
 
 class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
-    """Somebody reads in a realm of level Strong -> ReadConfirmed; refused unless the other knows the same home."""
+    """Confirm a read in a realm at level Strong. Reply: ReadConfirmed.
+
+    Refused unless the receiver agrees on the realm's primary region.
+    """
 
     realm: RealmId
     epoch: int
@@ -174,151 +180,157 @@ class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
 
 
 class BeginComparing(msgspec.Struct, frozen=True, array_like=True, tag=58):
-    """As BeginSync, for questions about the tree of the realms that the other is the home of -> ComparingBegun."""
+    """Open a snapshot for a Merkle tree diff of the receiver's primary realms. Reply: ComparingBegun."""
 
 
 class AskSubtrees(msgspec.Struct, frozen=True, array_like=True, tag=59):
-    """A question about that tree, or about that of a whole sync -> Subtrees. May be asked again."""
+    """Get Merkle subtrees from a comparison or full resync snapshot. Safe to retry. Reply: Subtrees."""
 
-    snapshot: int  # the number of the comparison, or of the sync
-    spans: tuple[Span, ...]  # none: that was all
+    snapshot: int  # the id of the comparison or resync
+    spans: tuple[Span, ...]  # empty: the sender has finished
     rate: int = 0
-    single_home: bool = False  # of the tree without the realms that SyncBegun has named as merging
+    single_home: bool = False  # use the tree without the realms that SyncBegun listed as merging
 
 
 class AskLeaves(msgspec.Struct, frozen=True, array_like=True, tag=60):
-    """Some inodes as they are when the other region has all that the sending one has of them -> Leaves."""
+    """Get inodes once the receiver has all of the sender's changes to them. Reply: Leaves."""
 
     numbers: tuple[InodeNumber, ...]
-    position: Seen  # of the sending region
+    position: Seen  # the sender's position
     with_paths: bool = False
 
 
 class RegionAccepted(msgspec.Struct, frozen=True, array_like=True, tag=44):
-    """What a new region must know."""
+    """The identity and group configuration for a new region."""
 
-    region: RegionId  # which one it is
+    region: RegionId  # the id assigned to the new region
     group: bytes
-    seed: int  # of name hashes
-    regions: tuple[PutRegion, ...]  # all, itself included
+    seed: int  # seed of the name hashes
+    regions: tuple[PutRegion, ...]  # all regions, including the new one
     realms: tuple[PutRealm, ...]
 
 
 class Feed(msgspec.Struct, frozen=True, array_like=True, tag=45):
-    """Commands in the order of that region's log. What follows them there is counted."""
+    """A batch of replicated commands in log order, with the size of the remaining backlog."""
 
     entries: tuple[Shipped, ...]
-    upto: LogIndex  # that is all there was up to here
-    more: int  # commands
-    more_bytes: int  # of the data that those name, and of themselves
-    torn: bool = False  # what follows `after` was dropped: a whole sync must come
-    awaited: bool = False  # somebody waits until these are there: say so at once
-    everywhere: LogIndex = LogIndex(0)  # what all regions with data have of it
-    after: LogIndex | None = None  # where it begins; None: where it was asked for
-    window: int = 1  # so many questions of the stream may wait there at once
-    along: tuple[tuple[LogIndex, bytes], ...] = ()  # the bytes of some of the segments, by the index of their commands
+    upto: LogIndex  # the batch is complete up to this index
+    more: int  # commands in the backlog
+    more_bytes: int  # size of those commands and the data they refer to
+    torn: bool = False  # entries after `after` were discarded, so a full resync is needed
+    awaited: bool = False  # a write is waiting for these entries: acknowledge immediately
+    everywhere: LogIndex = LogIndex(0)  # the index that all data regions have reached
+    after: LogIndex | None = None  # where the batch starts; None: at the requested index
+    window: int = 1  # how many requests of the stream may be outstanding
+    along: tuple[tuple[LogIndex, bytes], ...] = ()  # inline data of some segments, by command index
 
 
 class SegmentBytes(msgspec.Struct, frozen=True, array_like=True, tag=46):
-    """The payload is the bytes; `checksum` is their XXH3-64."""
+    """Segment or file data, in the payload, with its XXH3-64 checksum."""
 
     checksum: int
-    lacking: tuple[tuple[int, int], ...] | None = None  # (offset, length) in it that cannot be given; None: not said
-    is_lost: bool = False  # all of that is missing there, too
+    lacking: tuple[tuple[int, int], ...] | None = None  # unavailable (offset, length) ranges; None: not reported
+    is_lost: bool = False  # those ranges are also missing in the replying region
 
 
 class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
-    """All regions, as the answering one knows them."""
+    """All regions, as known to the replying region."""
 
     regions: tuple[PutRegion, ...]
-    used: int | None = None  # bytes of files that it has; None: it is older
-    turn: int = 0  # its own among those that have to copy (dwd.namespace.cuts); 0: it has not, or is older
+    used: int | None = None  # bytes of file data in the replying region; None from older versions
+    turn: int = 0  # its turn among the regions that must resync (dwd.namespace.cuts); 0: none, or an older version
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):
-    """A whole sync has begun."""
+    """The reply to BeginSync: a full resync has started."""
 
     sync: int
     begun: Begun
 
 
 class RealmClosed(msgspec.Struct, frozen=True, array_like=True, tag=50):
-    """Nothing is changed in it there any more; all that was lies before this index."""
+    """The realm is frozen in the replying region. All of its changes are in the log up to `upto`."""
 
     upto: LogIndex
 
 
 class ChangedThere(msgspec.Struct, frozen=True, array_like=True, tag=51):
-    """What it came to. Whoever has the outbox up to `upto` has it."""
+    """The outcome of a forwarded change. A region that has the outbox up to `upto` has the change."""
 
     outcome: Outcome
     upto: LogIndex
 
 
 class Word(msgspec.Struct, frozen=True, array_like=True, tag=52):
-    """Whom the other stands by in each realm, and in which epoch; what it cannot promise now is not there."""
+    """The epoch and primary that the replying region supports for each realm.
+
+    Realms for which it cannot make that promise now are omitted.
+    """
 
     realms: tuple[tuple[RealmId, int, RegionId], ...]
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=53):
-    """Whether it has it."""
+    """The reply to a vote request."""
 
-    objection: str  # empty: it has
-    epoch: int  # the latest that the other knows of
+    objection: str  # why the vote was refused; empty if it was granted
+    epoch: int  # the latest epoch known to the voter
 
 
 class SyncAnswer(msgspec.Struct, frozen=True, array_like=True, tag=49):
-    """What was asked for."""
+    """The requested part of a resync snapshot."""
 
     portion: Portion
-    weight: int = 0  # about so many, if that was asked
+    weight: int = 0  # the estimated bytes, if requested
 
 
 class PackedReply(msgspec.Struct, frozen=True, array_like=True, tag=54):
-    """Another reply, and its payload behind it, made smaller."""
+    """A reply and its payload, concatenated and compressed."""
 
-    body: int  # bytes of the reply
+    body: int  # uncompressed length of the reply body
     packed: bytes  # dwd.codec.packing
 
 
 class SessionsThere(msgspec.Struct, frozen=True, array_like=True, tag=55):
-    """Those of them that are."""
+    """The requested sessions that still exist."""
 
     sessions: tuple[SessionId, ...]
-    held: tuple[InodeNumber, ...] = ()  # of the orphans: those that are orphans there, too, and not reaped
-    named: tuple[InodeNumber, ...] = ()  # those that have a name there still
+    held: tuple[InodeNumber, ...] = ()  # requested orphans that are unreaped orphans there too
+    named: tuple[InodeNumber, ...] = ()  # requested orphans that are still linked there
 
 
 class RealmDigests(msgspec.Struct, frozen=True, array_like=True, tag=56):
-    """Of each that it is the home of."""
+    """The digest of each realm whose primary is the replying region."""
 
     digests: tuple[tuple[RealmId, bytes], ...]
 
 
 class ReadConfirmed(msgspec.Struct, frozen=True, array_like=True, tag=57):
-    """All regions that count have that realm's changes in the other's outbox up to here; 0: it takes none."""
+    """The outbox index up to which all required regions have the realm's changes.
+
+    It is 0 if the replying region accepts no changes for the realm.
+    """
 
     upto: LogIndex
 
 
 class ComparingBegun(msgspec.Struct, frozen=True, array_like=True, tag=61):
-    """A snapshot is open."""
+    """The reply to BeginComparing: a snapshot is open."""
 
     comparison: int
-    version: int  # of what its digests are made of (dwd.namespace.merkle)
+    version: int  # version of the digest format (dwd.namespace.merkle)
     moment: Moment
-    lasts: tuple[InodeNumber, ...]  # the highest inode of those that each region has made
+    lasts: tuple[InodeNumber, ...]  # the highest inode number created by each region
 
 
 class Subtrees(msgspec.Struct, frozen=True, array_like=True, tag=62):
-    """One for each span that was asked for."""
+    """One subtree for each requested span."""
 
     subtrees: tuple[Subtree, ...]
 
 
 class Leaves(msgspec.Struct, frozen=True, array_like=True, tag=63):
-    """What was asked for."""
+    """The requested inodes."""
 
     look: Look
 
@@ -368,37 +380,37 @@ _decoder: Final[msgspec.msgpack.Decoder[RegionRequest | PackedRequest]] = msgspe
 
 
 def decode_region_request(body: bytes) -> RegionRequest | PackedRequest:
-    """Read what another region asks: nothing else is decoded for it. Raises BadRequest: it is none."""
+    """Decode a request from another region. Raises BadRequest if it is malformed or of any other type."""
     try:
         return _decoder.decode(body)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a request of a region: {error}") from error
+        raise BadRequest(f"malformed region request: {error}") from error
 
 
 def pack_request(body: bytes) -> PackedRequest | None:
-    """A request of which this is the body; None: it is to be sent as it is."""
+    """Compress an encoded request. Return None if it should be sent uncompressed."""
     packed = pack(body)
     return None if packed is None else PackedRequest(packed)
 
 
 def unpack_request(request: PackedRequest) -> RegionRequest:
-    """What was packed. Raises BadRequest: it is nothing of the kind, or too large."""
+    """Decompress and decode a request. Raises BadRequest if it is malformed or too large."""
     found = decode_region_request(unpack(request.packed, REGION_BODY_BYTES_MAX))
     if isinstance(found, PackedRequest):
-        raise BadRequest("packed twice")
+        raise BadRequest("a compressed request contains another compressed request")
     return found
 
 
 def pack_reply(body: bytes, payload: Buffer) -> bytes | None:
-    """The body of a reply that stands for this one and its payload; None: they are to be sent as they are."""
+    """Compress a reply and its payload into one frame body. Return None to send them uncompressed."""
     packed = pack(b"".join((body, payload)) if payload else body)
     if packed is None:
         return None
     reply = _encoder.encode(PackedReply(len(body), packed))
-    return reply if len(reply) <= PEER_BODY_BYTES_MAX else None  # a payload may be longer than a body
+    return reply if len(reply) <= PEER_BODY_BYTES_MAX else None  # payloads have a higher limit than bodies
 
 
 def unpack_reply(reply: PackedReply) -> tuple[bytes, bytes]:
-    """Body and payload of what was packed. Raises BadRequest: it is nothing of the kind, or too large."""
+    """Decompress a reply into its body and payload. Raises BadRequest if it is malformed or too large."""
     both = unpack(reply.packed, PEER_BODY_BYTES_MAX + SEGMENT_BYTES_MAX)
     return both[: reply.body], both[reply.body :]

@@ -1,15 +1,15 @@
-"""What the verbs answer: one Struct each, a JSON object for scripts and a table for people.
+"""Responses of admin commands, each printed as a JSON object for scripts or as a table.
 
-These are objects and not arrays, unlike everything else that we encode: `--json` and REST print
-them as they are. Fields are only ever added. Every text that holds a file name was made by
-dwd.model.shown.shown_name; a field's unit says how a person is shown its number.
+Unlike all other encoded structs, these are objects rather than arrays, because `--json` and REST output them as they
+are. Fields may be added but never removed. File names are escaped by dwd.model.shown.shown_name. A field's unit
+determines how its value is displayed.
 """
 
 from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-FINDINGS_MAX: Final = 1000  # a report is cut there, and says so; findings_total goes on counting
+FINDINGS_MAX: Final = 1000  # longer lists are truncated and marked as such; findings_total counts all
 
 ByteCount: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "bytes"})]
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(extra={"unit": "seconds"})]
@@ -17,16 +17,16 @@ UnixTime: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "time"})]  # se
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """What every reply is."""
+    """The base class of all admin responses."""
 
     @property
     def clean(self) -> bool:
-        """Whether nothing is wrong; the command line exits with 1 if something is."""
+        """Whether no problem was found. If False, the command line exits with status 1."""
         return True
 
 
 class BrickStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """One brick."""
+    """The status of one brick."""
 
     id: int
     path: str
@@ -35,7 +35,7 @@ class BrickStatus(msgspec.Struct, frozen=True, kw_only=True):
     free: ByteCount
     shards: int | None = None  # None: not counted
     standing: Literal["active", "draining", "ejected", "removed"] = "active"
-    evidence: str = ""  # why it is not online
+    evidence: str = ""  # why the brick is not online
 
 
 class MountStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,11 +44,11 @@ class MountStatus(msgspec.Struct, frozen=True, kw_only=True):
     label: str  # the mount point
     session: str  # hex
     pid: int
-    exclusive: bool  # no other mount has the volume
+    exclusive: bool  # no other mount is using the volume
 
 
 class SpaceStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes of file data, at the volume's protection."""
+    """Capacity and usage in bytes of file data, at the volume's protection mode."""
 
     total: ByteCount
     available: ByteCount
@@ -56,19 +56,19 @@ class SpaceStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the log stands."""
+    """The position and size of the Raft log."""
 
     term: int
     commit: int
     applied: int
-    durable: int  # what the store holds for sure; the log before it may be forgotten
+    durable: int  # last index that is durable in the state store; earlier entries may be discarded
     wal_bytes: ByteCount
 
 
 class SegmentsStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Stored segments: how many have bytes that files point at, how many wait for the compactor.
+    """The number of live segments, which files refer to, and of dead ones awaiting removal.
 
-    From 1,000 on they are some seconds old, and more than 100,000 are shown as so many.
+    Counts of 1,000 or more may be a few seconds old, and counts are capped at 100,000.
     """
 
     live: int
@@ -77,36 +77,36 @@ class SegmentsStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HealingStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """How many segments are not as they are meant to be, and how long it takes until they are."""
+    """The number of unhealthy segments and the estimated time to heal them."""
 
-    state: Literal["whole", "healing", "waiting"]  # waiting: for a brick, or for room
-    degraded: int  # segments with fewer shards than they are to have
-    zero_margin: int  # those of them that the next loss takes
+    state: Literal["whole", "healing", "waiting"]  # waiting: for a brick or for free space
+    degraded: int  # segments that are missing shards
+    zero_margin: int  # degraded segments with no redundancy left
     lost: int  # segments that cannot be read
-    at_fallback: int  # segments at a weaker mode than is wanted
-    waiting: int  # shards for which there is no brick
+    at_fallback: int  # segments with weaker protection than configured
+    waiting: int  # shards with no brick to be rebuilt on
     bytes_left: ByteCount
-    seconds_left: Seconds | None  # None: not known
-    damaged: int = 0  # segments with shards that were found damaged, and are not mended yet
-    problem: str = ""  # what stood in the way last
+    seconds_left: Seconds | None  # None: unknown
+    damaged: int = 0  # segments with damaged shards that are not yet repaired
+    problem: str = ""  # the most recent obstacle
 
 
 class ConversionProgress(msgspec.Struct, frozen=True, kw_only=True):
-    """A tree that is on its way to another protection."""
+    """The progress of a directory tree's conversion to another protection mode."""
 
     path: str
-    wanted: str  # "default": the volume's
+    wanted: str  # target mode; "default" means the volume's
     state: Literal["running", "paused"]
     started: UnixTime
-    files: int  # looked at by the pass under way
+    files: int  # files examined by the current pass
     files_total: int
     bytes_done: ByteCount
     bytes_total: ByteCount
-    problem: str  # why it waits
+    problem: str  # why the conversion is stalled
 
 
 class StatusReport(Report, frozen=True, kw_only=True):
-    """The daemon and its volume at one look."""
+    """A summary of the daemon and its volume."""
 
     state: Literal["starting", "serving", "degraded", "stopping"]
     volume: str  # hex
@@ -122,37 +122,38 @@ class StatusReport(Report, frozen=True, kw_only=True):
     log: LogStatus
     bricks: tuple[BrickStatus, ...]
     mounts: tuple[MountStatus, ...]
-    findings: int  # open ones
-    problems: tuple[str, ...]  # each says what is wrong and what to do
-    protection_now: str = ""  # what is written gets: weaker than `protection` while that does not fit
+    findings: int  # number of current problems
+    problems: tuple[str, ...]  # each with its remedy
+    protection_now: str = ""  # the mode for new data; weaker than `protection` while that does not fit
     healing: HealingStatus | None = None
     conversions: tuple[ConversionProgress, ...] = ()
-    metrics: str = ""  # http://HOST:PORT/metrics; empty: it serves none
-    ui: str = ""  # http://HOST:PORT/ui/, which `dwd ui` lets a browser into; empty: it serves none
-    metadata_mirrors: str = ""  # "2 of 3", and why there are no more
+    metrics: str = ""  # http://HOST:PORT/metrics; empty if not served
+    ui: str = ""  # http://HOST:PORT/ui/ (log in with `dwd ui`); empty if not served
+    metadata_mirrors: str = ""  # such as "2 of 3", with the reason for any shortfall
 
 
 class StatisticsReport(Report, frozen=True, kw_only=True):
-    """Counters and gauges since the start; a name is "component.what_unit"."""
+    """Counters and gauges since the daemon started, keyed as "component.name_unit"."""
 
     values: dict[str, int | float]
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """Something wrong, with evidence. Codes are public and stable."""
+    """A problem found by fsck, with evidence. Codes are public and stable."""
 
     code: str
-    severity: Literal["info", "warning", "error"]  # error: data is lost or unreadable now; info: nothing is to be done
-    subject: str  # what it is about: an inode, a segment, a brick
+    severity: Literal["info", "warning", "error"]  # error: data is lost or unreadable; info: no action needed
+    subject: str  # the affected inode, segment or brick
     detail: str
     remedy: str
-    count: int = 1  # shards or segments that it stands for
+    count: int = 1  # number of affected shards or segments
 
 
 class FsckReport(Report, frozen=True, kw_only=True):
-    """What was walked, and what is wrong. `findings_total` counts all that they stand for, without information.
+    """The result of fsck: what was checked and what was found.
 
-    `findings` has one for each brick that is away and each mode that does not fit, and the first FINDINGS_MAX others.
+    `findings` has one entry for each offline brick and each protection mode that does not fit, plus the first
+    FINDINGS_MAX others. `findings_total` counts all affected items, excluding informational findings.
     """
 
     inodes: int
@@ -163,16 +164,16 @@ class FsckReport(Report, frozen=True, kw_only=True):
     bytes_verified: ByteCount
     findings_total: int
     findings: tuple[Finding, ...]
-    limits: str = ""  # what is not listed, or was not looked at
+    limits: str = ""  # what was omitted from the list or not checked
 
     @property
     def clean(self) -> bool:
-        """Whether there is no finding."""
+        """Whether there are no findings."""
         return self.findings_total == 0
 
 
 class VolumeReport(Report, frozen=True, kw_only=True):
-    """What a volume was made as."""
+    """The identity, protection mode, format versions and bricks of a volume."""
 
     id: str  # hex
     created: UnixTime
@@ -182,23 +183,23 @@ class VolumeReport(Report, frozen=True, kw_only=True):
 
 
 class ConfigReport(Report, frozen=True, kw_only=True):
-    """The settings that a daemon of this data folder starts with, all valid."""
+    """The validated settings that a daemon would start with in this data directory."""
 
     data: str
     file: str
     file_present: bool
     settings: dict[str, str]  # only those that are set
-    volume: str | None  # hex; None: the folder holds none yet
-    warning: str = ""  # what they ask for that this volume is not
+    volume: str | None  # hex; None if the directory has no volume yet
+    warning: str = ""  # settings that the volume does not meet
 
     @property
     def clean(self) -> bool:
-        """Whether the volume is as the settings say."""
+        """Whether the volume matches the settings."""
         return not self.warning
 
 
 class VersionReport(Report, frozen=True, kw_only=True):
-    """The version of the program that answers; the command line adds the running daemon's."""
+    """The version of the responding program. The command line adds that of the running daemon."""
 
     version: str
     admin_protocol: int
@@ -206,16 +207,16 @@ class VersionReport(Report, frozen=True, kw_only=True):
 
 
 class StopReport(Report, frozen=True, kw_only=True):
-    """The daemon has heard; the command line then waits for its end."""
+    """The acknowledgment of a stop request. The command line then waits for the daemon to exit."""
 
     was_running: bool
     pid: int | None
 
 
 class StartReport(Report, frozen=True, kw_only=True):
-    """A daemon that was started in the background, and serves. Not a verb's: the command line makes it."""
+    """The result of starting a daemon in the background. Produced by the command line, not by the daemon."""
 
     pid: int
     data: str
     log: str
-    problems: tuple[str, ...] = ()  # of the volume: it is served all the same
+    problems: tuple[str, ...] = ()  # problems with the volume, which is served regardless

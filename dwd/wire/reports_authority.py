@@ -1,4 +1,4 @@
-"""What the verbs about the cluster's authority answer."""
+"""Responses of the certificate authority (CA) commands."""
 
 from typing import Literal, TypeAlias
 
@@ -10,26 +10,26 @@ StageName: TypeAlias = Literal["trust", "issue", "settled"]
 
 
 class AuthorityNodeRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One node, as it says itself."""
+    """One node's progress in a CA rotation, as reported by that node."""
 
     id: int
     name: str
-    done: bool  # with what the stage is for
-    waits: str  # why not; empty: it is done
+    done: bool  # the node has completed the current stage
+    waits: str  # what it is waiting for; empty if done
 
 
 class AuthorityReport(Report, frozen=True, kw_only=True):
-    """Which authority signs the nodes' certificates, and how the last change of it stands.
+    """The CA that signs node certificates, and the state of the latest rotation.
 
-    Stage trust: every node comes to take certificates of both. issue: every node gets one of the new authority.
-    settled: only one authority counts.
+    In stage `trust`, every node starts to trust both CAs. In stage `issue`, every node gets a certificate from the new
+    CA. In stage `settled`, only one CA is trusted.
     """
 
     stage: StageName
     under_way: bool
-    authority: str  # hex: SHA-256 of the certificate of the one that signs, as openssl shows it
-    other: str  # that counts, too; empty: none
-    begun: UnixTime | None  # the last change; None: there was none
-    since: UnixTime | None  # of the stage
+    authority: str  # hex SHA-256 fingerprint of the signing CA's certificate, as shown by openssl
+    other: str  # the other trusted CA; empty if there is none
+    begun: UnixTime | None  # start of the latest rotation; None if there has been none
+    since: UnixTime | None  # start of the current stage
     nodes: tuple[AuthorityNodeRow, ...]
     dry_run: bool = False

@@ -1,4 +1,4 @@
-"""What the verbs about bricks answer."""
+"""Responses of the brick commands."""
 
 from typing import Literal, TypeAlias
 
@@ -11,7 +11,7 @@ ConditionName: TypeAlias = Literal["online", "suspected", "missing", "faulted", 
 
 
 class BrickRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One brick, as it is now and as the records have it."""
+    """The current health and the recorded state of one brick."""
 
     id: int
     path: str
@@ -19,50 +19,50 @@ class BrickRow(msgspec.Struct, frozen=True, kw_only=True):
     standing: StandingName
     weight: float
     domain: str
-    total: ByteCount  # of its device
+    total: ByteCount  # capacity of its device
     free: ByteCount
-    shards: int  # that records name there
-    held: ByteCount  # by them
-    metadata: bool  # whether it has a copy of log and state store
-    since: UnixTime  # of its standing
-    evidence: str  # why it is not online, or stands as it does
+    shards: int  # shards recorded as stored on it
+    held: ByteCount  # size of those shards
+    metadata: bool  # whether it holds a metadata mirror
+    since: UnixTime  # when its admin state last changed
+    evidence: str  # the reason for its health state or admin state
 
 
 class BrickListReport(Report, frozen=True, kw_only=True):
-    """Every brick of this node that was not removed."""
+    """All bricks of this node that have not been removed."""
 
     bricks: tuple[BrickRow, ...]
 
 
 class ExposureRow(msgspec.Struct, frozen=True, kw_only=True):
-    """What a loss would do to files: how many have it as their worst, and how many bytes it concerns."""
+    """The files and bytes for which `fate` would be the worst effect of a loss."""
 
     fate: Literal["unreadable", "zero-margin", "degraded"]
     files: int
     bytes: ByteCount
     segments: int
-    some: tuple[str, ...]  # paths of the first ones
+    some: tuple[str, ...]  # the first few paths
 
 
 class BrickReport(Report, frozen=True, kw_only=True):
-    """What was done with a brick, or (dry_run) would be."""
+    """The result of a brick command or, with `dry_run`, its predicted result."""
 
     id: int
     path: str
     standing: StandingName
     weight: float
     dry_run: bool
-    shards: int  # that are on it, or were
-    bytes_to_move: ByteCount  # off it, or onto it
-    seconds: Seconds | None  # that this takes; None: not known
-    warning: str  # what is below its protection until it is mended
-    exposed: tuple[ExposureRow, ...]  # what is lost, or worse protected, by it
+    shards: int  # shards that are or were on the brick
+    bytes_to_move: ByteCount  # off or onto the brick
+    seconds: Seconds | None  # estimated duration; None if unknown
+    warning: str  # describes data that has reduced protection until it is repaired
+    exposed: tuple[ExposureRow, ...]  # data that is lost or less protected as a result
 
 
 class BalanceReport(Report, frozen=True, kw_only=True):
-    """What a balance moves."""
+    """The amount of data that a rebalance moves."""
 
     dry_run: bool
     bytes_to_move: ByteCount
-    least: ByteCount  # that any plan must move to reach the weights
+    least: ByteCount  # the minimum that any plan must move to match the weights
     seconds: Seconds | None

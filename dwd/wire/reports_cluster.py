@@ -1,4 +1,4 @@
-"""What the verbs about nodes answer."""
+"""Responses of the cluster and node commands."""
 
 from typing import Literal, TypeAlias
 
@@ -13,7 +13,7 @@ RoleName: TypeAlias = Literal["leader", "voter", "learner", "witness", "none"]
 
 
 class InitReport(Report, frozen=True, kw_only=True):
-    """A volume was made, or is made by the first `dwd serve`."""
+    """The result of `dwd init`: a volume that was created, or will be by the first `dwd serve`."""
 
     data: str
     volume: str  # hex
@@ -24,7 +24,7 @@ class InitReport(Report, frozen=True, kw_only=True):
 
 
 class JoinReport(Report, frozen=True, kw_only=True):
-    """A node was taken in; `dwd serve` runs it."""
+    """The result of `dwd join`: a node that has joined and can be started with `dwd serve`."""
 
     data: str
     volume: str  # hex
@@ -35,16 +35,16 @@ class JoinReport(Report, frozen=True, kw_only=True):
 
 
 class TokenReport(Report, frozen=True, kw_only=True):
-    """A token: whoever has it may let one node join, until it expires."""
+    """A join token. Its bearer can add one node until it expires."""
 
     token: str
     expires: UnixTime
-    address: str  # of the node that made it
-    began_to_listen: bool  # only now: it never did before
+    address: str  # address of the issuing node
+    began_to_listen: bool  # the node started listening for peers because of this command
 
 
 class NodeRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One node, as the records have it and as the leader sees it."""
+    """One node's recorded state, and its status as seen by the leader."""
 
     id: int
     name: str
@@ -54,57 +54,57 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True):
     rack: str
     standing: NodeStandingName
     role: RoleName
-    connected: bool  # to the node that answers
-    lag: int | None  # entries of the log that it lacks; None: not known
-    bricks: int  # that were not removed
-    since: UnixTime  # of its standing
+    connected: bool  # connected to the responding node
+    lag: int | None  # log entries it is behind by; None if unknown
+    bricks: int  # excluding removed bricks
+    since: UnixTime  # when its admin state last changed
 
 
 class NodeListReport(Report, frozen=True, kw_only=True):
-    """Every node, and where the log stands. `answered_by` is the leader, unless nobody is known to lead."""
+    """All nodes and the position of the log. `answered_by` is the leader, unless no leader is known."""
 
     leader: int | None
     answered_by: int
     term: int
     commit: int
     applied: int
-    changing: bool  # a change of the members is under way
+    changing: bool  # a membership change is in progress
     nodes: tuple[NodeRow, ...]
-    problem: str = ""  # what stands in the way of a change
+    problem: str = ""  # what is blocking a membership change
 
 
 class NodeReport(Report, frozen=True, kw_only=True):
-    """What was done with a node, or (dry_run) would be."""
+    """The result of a node command or, with `dry_run`, its predicted result."""
 
     id: int
     name: str
     standing: NodeStandingName
     dry_run: bool
-    bricks: tuple[int, ...]  # its own, that it concerns
+    bricks: tuple[int, ...]  # the node's affected bricks
     warning: str = ""
-    exposed: tuple[ExposureRow, ...] = ()  # what is lost, or worse protected, by it
+    exposed: tuple[ExposureRow, ...] = ()  # data that is lost or less protected as a result
 
 
 class OkToStopReport(Report, frozen=True, kw_only=True):
-    """Whether nodes may be stopped at once; the reasons if not."""
+    """Whether a set of nodes can safely be stopped together and, if not, why."""
 
     ok: bool
     nodes: tuple[int, ...]
     voters: int
-    needed: int  # of them, so that anything can be written
-    left: int  # of them, that would be there
-    unreadable: int  # segments, without these nodes
+    needed: int  # voters needed for a quorum
+    left: int  # voters that would remain online
+    unreadable: int  # segments that would be unreadable without these nodes
     zero_margin: int
     reasons: tuple[str, ...]
 
     @property
     def clean(self) -> bool:
-        """Whether they may."""
+        """Whether the nodes can safely be stopped."""
         return self.ok
 
 
 class TransferReport(Report, frozen=True, kw_only=True):
-    """Who leads now."""
+    """The leader after a leadership transfer."""
 
     leader: int
     name: str
@@ -112,9 +112,9 @@ class TransferReport(Report, frozen=True, kw_only=True):
 
 
 class ReadLevelReport(Report, frozen=True, kw_only=True):
-    """How fresh reads are."""
+    """The read consistency level of a file or directory."""
 
     path: str
     level: ReadLevelName
-    inherited: bool  # the volume's
-    changed: int  # files and directories
+    inherited: bool  # the level is the volume's default
+    changed: int  # number of files and directories changed

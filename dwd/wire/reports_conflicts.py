@@ -1,4 +1,4 @@
-"""What the verbs about conflicts answer."""
+"""Responses of the conflict commands."""
 
 from typing import Literal, TypeAlias
 
@@ -20,68 +20,71 @@ class ConflictVersion(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConflictRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A conflict: two regions changed the same, and neither knew of the other."""
+    """A conflict between concurrent changes in two regions."""
 
     id: str
-    kind: ConflictKindName  # two things of one name; two contents of one file; removed here, written to there; or
-    # a branch: `kept` is a folder of a node, with what `loser` had and `region`, its home, has not
-    time: UnixTime  # of the later change
-    region: str  # that made it
-    loser: str  # the region whose file was kept beside the other
+    kind: ConflictKindName  # name: same name; content: same file; removal: removed in one, written in the other
+    # For kind "branch", `kept` is a directory on one node with changes that `loser` had and the primary `region` lacks.
+    time: UnixTime  # time of the later change
+    region: str  # the region that made the later change
+    loser: str  # the region whose version was kept as a conflict copy
     kept: ConflictVersion
-    winner: ConflictVersion | None  # what has the name; none: nothing else is left
+    winner: ConflictVersion | None  # the version that has the original name; None if it no longer exists
 
 
 class ConflictClock(msgspec.Struct, frozen=True, kw_only=True):
-    """The stamp of one of the two changes, and its version vector. None: that was forgotten when all had seen it."""
+    """The timestamp and version vector of a conflicting change.
 
-    time_ns: int | None  # since 1970, by the hybrid logical clock of its region
+    Fields are None if they were discarded after all regions had seen the change.
+    """
+
+    time_ns: int | None  # since 1970, by the region's hybrid logical clock
     region: str
-    index: int | None  # in the log of that region
-    seen: tuple[str, ...] | None  # "REGION:INDEX": how far its region had the changes of each
+    index: int | None  # index in that region's log
+    seen: tuple[str, ...] | None  # "REGION:INDEX": how far its region had applied each region's changes
 
 
 class ConflictBranch(msgspec.Struct, frozen=True, kw_only=True):
-    """What is in a conflict of kind `branch`, and what to do about it."""
+    """The contents of a conflict of kind `branch`, with advice on resolving it."""
 
     id: str
-    node: int  # whose data folder has it
+    node: int  # the node whose data directory holds the branch
     files: tuple[str, ...]
-    more: bool  # it has others, too
+    more: bool  # the file list is truncated
     advice: str
 
 
 class ConflictListReport(Report, frozen=True, kw_only=True):
-    """Conflicts that nobody has resolved yet."""
+    """The unresolved conflicts."""
 
     conflicts: tuple[ConflictRow, ...]
-    more: bool  # there are others behind these
-    lost_updates: int  # versions that are in no file: none, unless the last write wins
+    more: bool  # more conflicts follow these
+    lost_updates: int  # versions that were discarded; 0 unless the policy is last writer wins
     branches: tuple[ConflictBranch, ...] = ()
-    warning: str = ""  # there may be other branches
+    warning: str = ""  # set if the list of branches may be incomplete
 
 
 class ConflictReport(Report, frozen=True, kw_only=True):
     """One conflict."""
 
     conflict: ConflictRow
-    earlier: ConflictClock | None = None  # none: nothing is known of it any more
+    earlier: ConflictClock | None = None  # None if no longer known
     later: ConflictClock | None = None
     branch: ConflictBranch | None = None
 
 
 class ConflictDiffReport(Report, frozen=True, kw_only=True):
-    """How the two files of a conflict differ."""
+    """The differences between the two files of a conflict."""
 
     id: str
-    differ_at: int | None  # the first byte that is not the same in both; none: they are the same
-    lines: tuple[str, ...]  # as `diff -u` has them, if both are text and not long
+    differ_at: int | None  # offset of the first differing byte; None if the files are identical
+    lines: tuple[str, ...]  # a unified diff, if both files are short text files
 
 
 class ConflictResolveReport(Report, frozen=True, kw_only=True):
-    """What became of it, or (dry_run) would."""
+    """The result of resolving a conflict or, with `dry_run`, the predicted result."""
 
     id: str
-    path: str  # what has the name now
+    path: str  # the file that now has the original name
     removed: str = ""  # the path of a file that was removed
     dry_run: bool = False

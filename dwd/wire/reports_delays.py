@@ -1,4 +1,4 @@
-"""What kept a node waiting lately, as `dwd delays` tells it and `dwfs why-slow` judges by it."""
+"""A node's recent delays, as shown by `dwd delays` and analyzed by `dwfs why-slow`."""
 
 from typing import Final, Literal, TypeAlias, get_args
 
@@ -6,26 +6,25 @@ import msgspec
 
 from dwd.wire.reports import Report, Seconds
 
-# log: a sync of the log; brick: reading or writing a shard; node: the word of another node of the cluster;
-# region: a change that is sent to its home;
-# recall: a mount that gives back its right to cache; loop: the daemon itself, which came late to what was due
+# log: a WAL sync; brick: a shard read or write; node: an acknowledgment from another node; region: a change forwarded
+# to the primary region; recall: a mount returning its lease; loop: scheduling lag in the daemon's event loop.
 Place: TypeAlias = Literal["log", "brick", "node", "region", "recall", "loop"]
 
 PLACES: Final[tuple[Place, ...]] = get_args(Place)
 
 
 class Delay(msgspec.Struct, frozen=True, kw_only=True):
-    """One thing that was waited for."""
+    """One wait that the daemon recorded."""
 
     place: Place
-    subject: str  # which brick, node, region or mount point; empty: there is but one, or none that leads
-    ended: float  # by the clock of DelaysReport.clock; the same: it still lasts
+    subject: str  # the brick, node, region or mount point; empty if there is only one, or no leader
+    ended: float  # on the clock of DelaysReport.clock; equal to it if the wait is ongoing
     seconds: Seconds
 
 
 class DelaysReport(Report, frozen=True, kw_only=True):
-    """Of this node only; of each place the oldest first."""
+    """The delays of this node, oldest first for each place."""
 
-    clock: float  # now, in seconds of the machine's clock that never jumps (CLOCK_MONOTONIC)
-    complete_since: float  # before that, some have been forgotten, for there were so many
+    clock: float  # the current time in seconds (CLOCK_MONOTONIC)
+    complete_since: float  # some delays before this time were discarded because there were too many
     delays: tuple[Delay, ...]

@@ -1,4 +1,4 @@
-"""What the verbs about health answer."""
+"""Responses of the health commands."""
 
 from typing import Literal, TypeAlias
 
@@ -10,31 +10,31 @@ SeverityName: TypeAlias = Literal["info", "warning", "error"]
 
 
 class HealthRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One code that applies now."""
+    """One active health code."""
 
     code: str
     severity: SeverityName
-    count: int  # things that it stands for
+    count: int  # number of affected items
     summary: str
     remedy: str
-    since: UnixTime  # as far as this daemon knows
+    since: UnixTime  # when this daemon first saw the problem
     muted_until: UnixTime | None = None
 
 
 class HealthReport(Report, frozen=True, kw_only=True):
-    """The worst that is not muted, and each code that applies: the worst first."""
+    """The overall status, ignoring muted codes, and each active code, most severe first."""
 
     status: Literal["ok", "warning", "error"]
     codes: tuple[HealthRow, ...]
 
     @property
     def clean(self) -> bool:
-        """Whether nothing is to be done."""
+        """Whether no action is needed."""
         return self.status == "ok"
 
 
 class HealthFinding(msgspec.Struct, frozen=True, kw_only=True):
-    """One thing that is wrong."""
+    """One occurrence of a health code."""
 
     code: str
     severity: SeverityName
@@ -46,7 +46,7 @@ class HealthFinding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HealthDetailReport(Report, frozen=True, kw_only=True):
-    """Each finding, the worst first; `findings` is cut at FINDINGS_MAX, `findings_total` goes on counting."""
+    """The findings, most severe first. The list stops at FINDINGS_MAX; `findings_total` counts all."""
 
     status: Literal["ok", "warning", "error"]
     findings: tuple[HealthFinding, ...]
@@ -54,19 +54,19 @@ class HealthDetailReport(Report, frozen=True, kw_only=True):
 
     @property
     def clean(self) -> bool:
-        """Whether nothing is to be done."""
+        """Whether no action is needed."""
         return self.status == "ok"
 
 
 class MuteRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One code that does not count."""
+    """One muted health code."""
 
     code: str
     until: UnixTime
-    count: int  # it counts again when it stands for more
+    count: int  # the mute ends if more items than this are affected
 
 
 class MuteReport(Report, frozen=True, kw_only=True):
-    """What is muted on this node now."""
+    """The health codes currently muted on this node."""
 
     muted: tuple[MuteRow, ...]

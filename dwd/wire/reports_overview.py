@@ -1,4 +1,4 @@
-"""What `dwd top` and the page of `dwd ui` show: a node and its volume at one look, with the last hour as columns."""
+"""The data for `dwd top` and the web UI: an overview of a node and its volume, with an hour of history."""
 
 from typing import Literal, TypeAlias
 
@@ -21,78 +21,78 @@ from dwd.wire.reports_protection import DrainRow, ScrubReport
 from dwd.wire.reports_regions import RegionRow
 
 Column: TypeAlias = tuple[float, ...]
-Gaps: TypeAlias = tuple[float | None, ...]  # None: nothing was asked for then
+Gaps: TypeAlias = tuple[float | None, ...]  # None: there were no requests in that interval
 
 
 class Samples(msgspec.Struct, frozen=True, kw_only=True):
-    """What was measured, the oldest first; every column has a value for each time. Rates are for each second."""
+    """Time series in columns, oldest first, with one value per timestamp. Rates are per second."""
 
     time: Column = ()  # seconds since 1970
-    read: Column = ()  # bytes that mounts of this node gave to read calls
+    read: Column = ()  # bytes read through this node's mounts
     written: Column = ()
-    operations: Column = ()  # requests of the kernel to them
+    operations: Column = ()  # FUSE requests
     failed: Column = ()
-    median: Gaps = ()  # seconds that such a request took
-    read_slowest: Gaps = ()  # and 99 in 100 took less than this: reads,
-    write_slowest: Gaps = ()  # writes, with what makes them durable,
-    name_slowest: Gaps = ()  # and all others
-    segment_read: Column = ()  # bytes of segments that this node read
+    median: Gaps = ()  # median request latency in seconds
+    read_slowest: Gaps = ()  # p99 latency of reads
+    write_slowest: Gaps = ()  # p99 latency of writes, flushes and fsyncs
+    name_slowest: Gaps = ()  # p99 latency of all other requests
+    segment_read: Column = ()  # segment bytes read by this node
     segment_written: Column = ()
-    background: Column = ()  # bytes of shards that its background work moved
+    background: Column = ()  # shard bytes transferred by background work
 
 
 class Forecast(msgspec.Struct, frozen=True, kw_only=True):
-    """When the volume is full, if it goes on as it did."""
+    """An estimate of when the volume will be full at its recent growth rate."""
 
-    growth: float = 0.0  # bytes each second
-    over: Seconds = 0.0  # for so long it was watched
-    full_in: Seconds | None = None  # None: not in ten years, or it was not watched for long enough
+    growth: float = 0.0  # bytes per second
+    over: Seconds = 0.0  # length of the observation period
+    full_in: Seconds | None = None  # None: more than ten years, or too little history
 
 
 class Repair(msgspec.Struct, frozen=True, kw_only=True):
-    """What background work has before it. Only the node that leads knows it."""
+    """The backlog of background work. Known on the leader only."""
 
     healing: HealingStatus
-    by_margin: dict[str, int]  # degraded segments, by the bricks that they may still lose
+    by_margin: dict[str, int]  # degraded segments, by the number of further brick failures they tolerate
     draining: tuple[DrainRow, ...]
-    balancing: ByteCount  # left to move
+    balancing: ByteCount  # bytes left to move
     scrub: ScrubReport
 
 
 class OverviewReport(Report, frozen=True, kw_only=True):
-    """Everything at one look. Findings and bricks are cut; the totals count all."""
+    """An overview of a node and its volume. Findings and bricks are truncated; the totals count all."""
 
     time: UnixTime
     state: Literal["serving", "degraded", "stopping"]
     volume: str  # hex
     version: str
     node: int
-    name: str  # of the node; empty: it is alone
+    name: str  # the node's name; empty for a standalone node
     uptime: Seconds
     leader: int | None
-    leads: bool  # this node does
+    leads: bool  # this node is the leader
     health: Literal["ok", "warning", "error"]
     codes: tuple[HealthRow, ...]
     findings: tuple[HealthFinding, ...]
     findings_total: int
     protection: str
-    protection_now: str  # what is written gets
-    margin: int  # bricks that any byte may lose at `protection`
+    protection_now: str  # the mode for new data
+    margin: int  # brick failures tolerated at `protection`
     space: SpaceStatus
     forecast: Forecast
     inodes: int
     bricks: tuple[BrickStatus, ...]
     bricks_total: int
     nodes: tuple[NodeRow, ...]
-    regions: tuple[RegionRow, ...]  # this one first; none: there are no others, or another node leads
+    regions: tuple[RegionRow, ...]  # this region first; empty if there are no others or this node is not the leader
     mounts: tuple[MountStatus, ...]
-    repair: Repair | None  # None: another node leads
+    repair: Repair | None  # None if this node is not the leader
     conversions: tuple[ConversionProgress, ...]
-    samples: Samples  # those after the time that was asked for
+    samples: Samples  # the samples after the requested time
 
 
 class UiReport(Report, frozen=True, kw_only=True):
-    """Where the page is; whoever opens the address first, before it expires, may read it."""
+    """A one-time login URL for the web UI, valid for the first browser that opens it before it expires."""
 
     address: str
     expires: UnixTime

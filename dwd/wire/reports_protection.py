@@ -1,4 +1,4 @@
-"""What the verbs about protection answer."""
+"""Responses of the protection, scrub and heal commands."""
 
 from typing import Literal
 
@@ -9,46 +9,46 @@ from dwd.wire.reports_bricks import ConditionName, ExposureRow, StandingName
 
 
 class ConversionEstimate(msgspec.Struct, frozen=True, kw_only=True):
-    """What another protection would make of a tree."""
+    """The estimated cost of converting a directory tree to another protection mode."""
 
     files: int
     directories: int
     bytes: ByteCount
     to_rewrite: ByteCount
-    stored_before: ByteCount  # on bricks
+    stored_before: ByteCount  # raw space on bricks
     stored_after: ByteCount
-    seconds: Seconds | None  # None: nothing is known of the speed
+    seconds: Seconds | None  # None if the speed is unknown
 
 
 class ProtectReport(Report, frozen=True, kw_only=True):
-    """The protection of a directory or file, and what becomes of it."""
+    """The protection mode of a directory or file, and the state of its conversion."""
 
     path: str
-    protection: str  # that its bytes are to have
-    policy: str | None  # set on it itself; None: it has what is above it
-    previous: str | None  # policy before that
-    now: str  # what new bytes get at the moment: weaker while the mode does not fit
+    protection: str  # the effective target mode
+    policy: str | None  # the mode set on this path; None if inherited
+    previous: str | None  # the previous policy
+    now: str  # the mode for new data; weaker while the target mode does not fit
     dry_run: bool
     conversion: ConversionProgress | None
-    estimate: ConversionEstimate | None  # of a dry run
-    warning: str = ""  # of a dry run: why the conversion would not come to its end
+    estimate: ConversionEstimate | None  # for a dry run
+    warning: str = ""  # for a dry run: why the conversion would not complete
 
 
 class SegmentPlace(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes of a file in one segment."""
+    """The part of a file that is stored in one segment."""
 
     segment: str  # hex
     bytes: ByteCount
     extents: int
     protection: str
-    wanted: str  # that the file is to have
-    margin: int  # bricks that may still be lost; below 0 it cannot be read
-    bricks: tuple[int, ...]  # by shard; 0: never placed
-    missing: tuple[int, ...]  # shards whose bricks are not here
+    wanted: str  # the file's target mode
+    margin: int  # further brick failures tolerated; negative if unreadable
+    bricks: tuple[int, ...]  # by shard index; 0 if the shard was never placed
+    missing: tuple[int, ...]  # shards whose bricks are unavailable
 
 
 class BrickShare(msgspec.Struct, frozen=True, kw_only=True):
-    """What a brick has to do with it."""
+    """One brick's share of the data of a file or directory."""
 
     id: int
     path: str
@@ -59,16 +59,16 @@ class BrickShare(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WhereReport(Report, frozen=True, kw_only=True):
-    """Where bytes are. Everything counts all of it; only `segments` is cut."""
+    """The placement of a file's or directory's data. Only `segments` is truncated; totals cover everything."""
 
     path: str
     kind: Literal["file", "directory", "other"]
     files: int
-    size: ByteCount  # of its bytes, without holes
-    inline: ByteCount  # that are in the log and the state store
-    used: ByteCount  # on bricks: with all shards, headers, and its part of what died in the segments
+    size: ByteCount  # data size, excluding holes
+    inline: ByteCount  # data stored in the log and the state store
+    used: ByteCount  # raw space on bricks, including all shards, headers and a share of dead data
     segments_total: int
-    margin: int | None  # of the worst segment: bricks that may still be lost; None: it has none
+    margin: int | None  # further brick failures that the worst segment tolerates; None if there are no segments
     unreadable: ByteCount
     zero_margin: ByteCount
     bricks: tuple[BrickShare, ...]
@@ -76,69 +76,69 @@ class WhereReport(Report, frozen=True, kw_only=True):
 
 
 class WhatIfReport(Report, frozen=True, kw_only=True):
-    """What the loss of bricks would do, on top of what is missing already."""
+    """The effect of losing bricks, in addition to those already missing."""
 
     lost: tuple[int, ...]
     missing_now: tuple[int, ...]
-    files: int  # with bytes, of the whole volume
+    files: int  # files with data in the whole volume
     bytes: ByteCount
     exposed: tuple[ExposureRow, ...]
-    rebuild_bytes: ByteCount  # of shards, until all that is readable has its protection again
-    rate: ByteCount  # each second, that this is counted with
+    rebuild_bytes: ByteCount  # shard bytes to rebuild to restore full protection of all readable data
+    rate: ByteCount  # the rebuild rate used for the estimate, per second
     rate_is: Literal["budget", "measured", "assumed"]
-    seconds: Seconds | None  # to protect it again; None: never, until there is a brick for what waits
-    waiting: int = 0  # shards that no brick would be left for
-    warning: str = ""  # what to do about those
+    seconds: Seconds | None  # time to restore protection; None if that needs another brick
+    waiting: int = 0  # shards that would have no brick to be rebuilt on
+    warning: str = ""  # the remedy for those shards
 
 
 class ScrubReport(Report, frozen=True, kw_only=True):
-    """The scrub under way, or the last one."""
+    """The status of the current or last scrub pass."""
 
     running: bool
-    hurried: bool  # somebody asked for it
+    hurried: bool  # started manually
     started: UnixTime  # 0: never
     finished: UnixTime  # 0: not yet
     segments: int
     bytes_read: ByteCount
     bytes_left: ByteCount
-    damaged: int  # shards, mirrors of the metadata and copies of superblocks, which are mended
-    deadline: UnixTime  # everything is to be read by then
-    margin: Seconds  # before the deadline, at the pace of now; below 0 it will be late
-    unread: int = 0  # shards whose bricks were away
+    damaged: int  # damaged shards, metadata mirrors and superblock copies found; they are repaired
+    deadline: UnixTime  # when the pass must be complete
+    margin: Seconds  # time to spare at the current rate; negative if the pass will be late
+    unread: int = 0  # shards skipped because their bricks were offline
 
     @property
     def clean(self) -> bool:
-        """Whether every shard was read, and none was damaged."""
+        """Whether every shard was read and none was damaged."""
         return self.damaged == self.unread == 0
 
 
 class DrainRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A brick that is being emptied."""
+    """A brick that is being drained."""
 
     brick: int
     bytes_left: ByteCount
 
 
 class HealReport(Report, frozen=True, kw_only=True):
-    """What is being mended and moved."""
+    """The status of healing, repair, draining and rebalancing."""
 
     healing: HealingStatus
-    by_margin: dict[str, int]  # degraded segments, by the bricks that they may still lose
-    away: int  # segments that wait for a brick to come back before anything is built anew
+    by_margin: dict[str, int]  # degraded segments, by the number of further brick failures they tolerate
+    away: int  # segments whose rebuild is deferred in case an offline brick returns
     leaving: int  # segments with shards on an ejected brick
-    rebuilt_shards: int  # since the daemon's start, as what follows
+    rebuilt_shards: int  # this and the following totals count from the daemon's start
     rebuilt_bytes: ByteCount
-    resynced: int  # shards that were found again on bricks that came back
-    upgraded: int  # segments written anew at a mode that is safer, or nearer to what is wanted
-    mended: int  # damaged shards that a read or the scrub met
-    mending: int  # segments with such, waiting
+    resynced: int  # shards found again on bricks that came back online
+    upgraded: int  # segments rewritten in a mode that is safer or closer to the target
+    mended: int  # repaired shards whose damage was found by a read or the scrub
+    mending: int  # segments awaiting such a repair
     unreadable: tuple[str, ...]  # some segments that cannot be read
     draining: tuple[DrainRow, ...]
-    balancing: ByteCount  # left to move
+    balancing: ByteCount  # bytes left to move
     moved: ByteCount
-    rate: ByteCount | None  # that background work may take each second at this moment; None: what the machine has
-    rate_most: ByteCount | None  # the budget: what it may take when files are not read or written
+    rate: ByteCount | None  # current limit on background I/O per second; None: unlimited
+    rate_most: ByteCount | None  # configured limit, which applies when there is no foreground I/O
     operations_most: int | None
-    deadline: Seconds | None  # for what is degraded to be whole, from when it was found
-    foreground: ByteCount  # that files are read and written with each second
-    problem: str  # what failed last
+    deadline: Seconds | None  # time allowed to heal a degraded segment, from its detection
+    foreground: ByteCount  # foreground file I/O per second
+    problem: str  # the most recent failure

@@ -1,4 +1,4 @@
-"""What the verbs about regions answer."""
+"""Responses of the region and geo-replication commands."""
 
 from typing import Literal, TypeAlias
 
@@ -14,44 +14,44 @@ StandingName: TypeAlias = Literal["active", "paused", "removed"]
 
 
 class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One region. What lags is what has not crossed yet between it and this one, the longer of both ways."""
+    """The status of one region. Lag is between it and the local region, in the slower direction."""
 
     id: int
     name: str
     state: RegionState
-    here: bool  # it is the region that answers
+    here: bool  # this is the local region
     lag_seconds: Seconds
     lag_bytes: ByteCount
     lag_commands: int
     addresses: tuple[str, ...]
-    problem: str  # why nothing comes from it, or why this one takes no changes; empty: all is well
-    witness: bool = False  # it votes, and has no data
-    limit: ByteCount = 0  # a second, that may go to it, and come from it, now; 0: no bound
-    limits: tuple[str, ...] = ()  # the same by time of day: "HH:MM MIB", from when on (UTC), and MiB a second
-    rpo_seconds: Seconds = 0.0  # the age of our oldest change that it lacks: what it would not have if we were lost now
-    arrived: int = 0  # changes that came from it since the node that leads began to follow it
-    arrived_in_time: int = 0  # those of them that took no longer than the target
-    in_time_share: float | None = None  # the one by the other; None: none has come
+    problem: str  # why nothing is received from it, or why the local region rejects changes; empty if healthy
+    witness: bool = False  # it votes but stores no data
+    limit: ByteCount = 0  # current bandwidth limit per second in each direction; 0: unlimited
+    limits: tuple[str, ...] = ()  # the daily schedule, as "HH:MM MIB": start time (UTC) and MiB/s
+    rpo_seconds: Seconds = 0.0  # age of the oldest local change it lacks: the data lost if the local region fails now
+    arrived: int = 0  # changes received from it since the current leader began replicating from it
+    arrived_in_time: int = 0  # those received within the lag target
+    in_time_share: float | None = None  # arrived_in_time / arrived; None if none have arrived
     round_trip_ms: float = 0.0  # 0: not known yet
-    loss: float = 0.0  # the share of our last twenty probes that it has not answered
-    one_way: bool = False  # it reaches us, and we do not reach it
-    compared_seconds: Seconds | None = None  # since what it is the home of was compared with ours; None: it was not
-    uncompared: str = ""  # why the last attempt at that came to nothing; empty: it did not
-    left_out: int = 0  # files and directories that changed while they were compared
-    differing: int = 0  # those that were not here as there
-    differing_paths: tuple[str, ...] = ()  # the first ten of them
-    applied: int | None = None  # the index of its log up to which we have its changes; None: not known, or a mixture
+    loss: float = 0.0  # fraction of the last twenty probes that got no reply
+    one_way: bool = False  # it can reach the local region, but not the reverse
+    compared_seconds: Seconds | None = None  # time since its primary realms were compared with ours; None: never
+    uncompared: str = ""  # why the last comparison failed; empty if it did not
+    left_out: int = 0  # files and directories skipped because they changed during the comparison
+    differing: int = 0  # files and directories that differed
+    differing_paths: tuple[str, ...] = ()  # the first ten differing paths
+    applied: int | None = None  # its last log index applied locally; None if unknown or partially resynced
 
 
 class RegionListReport(Report, frozen=True, kw_only=True):
-    """Every region of the group that was not removed."""
+    """All regions of the group that have not been removed."""
 
     regions: tuple[RegionRow, ...]
-    unshipped: tuple[str, ...] = ()  # folders of this node with what a new home of something never had
+    unshipped: tuple[str, ...] = ()  # directories on this node with changes that never reached a new primary
 
 
 class RegionReport(Report, frozen=True, kw_only=True):
-    """How one region stands."""
+    """The admin state of one region."""
 
     id: int
     name: str
@@ -62,34 +62,34 @@ class RegionReport(Report, frozen=True, kw_only=True):
 
 
 class RealmRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A subtree, and how changes of it are taken."""
+    """A realm (a subtree with its own primary region) and its replication settings."""
 
     path: str
     home: str
     mode: GeoModeName
     level: GeoLevelName
-    forwards: bool  # a change elsewhere is sent to the home; else it is refused
-    epoch: int  # how often it has had another home, and 1
-    fails_over: bool = False  # when most regions have lost its home, one of them takes its place
-    conflicts: str = ""  # what becomes of them, where all regions write; a witness does not know
-    closed: bool = False  # changes wait, while it gets another home or shape
+    forwards: bool  # writes in other regions are forwarded to the primary; otherwise they are refused
+    epoch: int  # starts at 1 and increases with each change of primary
+    fails_over: bool = False  # another region takes over when a majority cannot reach the primary
+    conflicts: str = ""  # the conflict policy in active-active mode; unknown on a witness
+    closed: bool = False  # frozen: changes wait while its primary or configuration changes
 
 
 class RealmReport(Report, frozen=True, kw_only=True):
-    """How a directory and all below it are kept in several regions."""
+    """The replication settings that apply to a directory tree."""
 
     path: str
     realm: RealmRow
 
 
 class RealmListReport(Report, frozen=True, kw_only=True):
-    """Every subtree with a home, mode or level of its own; what is in none of the others is in the first."""
+    """All realms. The first contains everything that is not in one of the others."""
 
     realms: tuple[RealmRow, ...]
 
 
 class PromoteReport(Report, frozen=True, kw_only=True):
-    """What this region is, or would become, the home of."""
+    """The realms for which this region has become, or would become, the primary."""
 
     realms: tuple[RealmRow, ...]
     dry_run: bool

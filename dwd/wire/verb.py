@@ -1,7 +1,7 @@
-"""What a verb is: a request, a report, who may ask, and what the audit log calls it.
+"""The definition of an admin command: its request and response types, permission and audit class.
 
-Rules: a request's fields are the options of the command line: each has a description, and argument() instead of
-option() makes it positional. Text that is a file name is as dwd.model.shown writes it.
+A request's fields are the command-line options. Each has a description; argument() instead of option() makes it
+positional. File names are escaped by dwd.model.shown.
 """
 
 import enum
@@ -14,51 +14,51 @@ from dwd.wire.reports import Report
 
 
 class Permission(enum.IntEnum):
-    """What a caller must be allowed; each includes those before it."""
+    """The permission that a command requires. Each level includes the lower ones."""
 
-    OBSERVE = 1  # see state
-    OPERATE = 2  # cost the node work, change nothing that lasts
+    OBSERVE = 1  # view state
+    OPERATE = 2  # start work on the node, without lasting changes
     OWN = 3  # everything
 
 
 class AuditClass(enum.StrEnum):
-    """What a call does, for those who read the audit log."""
+    """The effect of a command, as recorded in the audit log."""
 
     NONE = "none"
     READ = "read"
     CHANGE = "change"
-    DESTRUCTIVE = "destructive"  # the command line asks before it does it
+    DESTRUCTIVE = "destructive"  # the command line asks for confirmation
 
 
 class PathKind(enum.StrEnum):
-    """Whose path a text is, and so how the command line completes what was typed."""
+    """The kind of a path argument, which determines how the command line resolves it."""
 
-    VOLUME = "volume"  # from the root of the volume; typed, it may lie on a mount of it
-    FOLDER = "folder"  # of the machine that the daemon runs on
+    VOLUME = "volume"  # relative to the volume's root; the user may also give a path on a mount
+    FOLDER = "folder"  # a path on the daemon's host
 
 
 def option(description: str, path: PathKind | None = None) -> msgspec.Meta:
-    """A field that is given as --name."""
+    """Return the annotation for a field that is given as --name."""
     return msgspec.Meta(description=description, extra=None if path is None else {"path": path})
 
 
 def argument(description: str, path: PathKind | None = None) -> msgspec.Meta:
-    """A field that is given by its position."""
+    """Return the annotation for a positional field."""
     return msgspec.Meta(description=description, extra={"positional": True, "path": path})
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What every request is."""
+    """The base class of all admin requests."""
 
     @property
     def endangers(self) -> bool:
-        """Whether, as it is asked, it may cost bytes or what protects them: then a person is asked first."""
+        """Whether this request may lose data or reduce redundancy, and so needs confirmation."""
         return False
 
     @property
     def risk(self) -> str:
-        """What it may cost, behind its name in a sentence."""
-        return "may cost bytes or their protection"
+        """The risk, as a phrase that follows the command name in a sentence."""
+        return "may lose data or reduce redundancy"
 
 
 RequestT_co = TypeVar("RequestT_co", bound=Request, covariant=True)
@@ -67,19 +67,19 @@ ReportT_co = TypeVar("ReportT_co", bound=Report, covariant=True)
 
 @attrs.frozen
 class Verb(Generic[RequestT_co, ReportT_co]):
-    """One thing that can be asked."""
+    """The definition of one admin command."""
 
-    name: str  # words of the command line: "volume show"
+    name: str  # as typed on the command line, such as "volume show"
     summary: str
     request: type[RequestT_co]
     report: type[ReportT_co]
     permission: Permission
     audit: AuditClass
-    streams: bool = False  # takes long: shows progress, and what it waits for is left when its caller hangs up
+    streams: bool = False  # long-running: reports progress, and stops waiting if the caller disconnects
 
     @property
     def words(self) -> tuple[str, ...]:
-        """The name, word by word."""
+        """The words of the command name."""
         return tuple(self.name.split())
 
 

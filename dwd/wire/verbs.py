@@ -1,7 +1,7 @@
-"""The one registry of what an operator can ask (D11): admin socket, command line, REST and docs are made from it.
+"""The registry of admin commands, which drives the admin socket, the command line, REST and the docs.
 
-To add a verb: its request here or in a verbs_*.py, its report in a reports*.py, one entry in VERBS, and a handler in
-dwd.serving.
+To add a command, define its request here or in the module for its command group, define its response, add it to VERBS,
+and add a handler in dwd.serving.
 """
 
 from collections.abc import Mapping
@@ -62,70 +62,70 @@ from dwd.wire.verbs_regions import (
 
 
 class StatusRequest(Request, frozen=True, kw_only=True):
-    """Ask for the status."""
+    """Arguments of `dwd status`."""
 
 
 class StatisticsRequest(Request, frozen=True, kw_only=True):
-    """Ask for the statistics."""
+    """Arguments of `dwd statistics`."""
 
-    component: Annotated[str, argument("only this component, such as wal; default: all")] = ""
+    component: Annotated[str, argument("show only this component, such as log (default: all)")] = ""
 
 
 class VersionRequest(Request, frozen=True, kw_only=True):
-    """Ask for the version."""
+    """Arguments of `dwd version`."""
 
 
 class StopRequest(Request, frozen=True, kw_only=True):
-    """Ask the daemon to end."""
+    """Arguments of `dwd stop`."""
 
 
 class ConfigCheckRequest(Request, frozen=True, kw_only=True):
-    """Ask whether the settings are valid."""
+    """Arguments of `dwd config check`."""
 
 
 class FsckRequest(Request, frozen=True, kw_only=True):
-    """Ask for a walk of the volume."""
+    """Arguments of `dwd fsck`."""
 
-    metadata_only: Annotated[bool, option("look for every shard but do not read its bytes")] = False
+    metadata_only: Annotated[bool, option("check that every shard exists, but do not read its data")] = False
 
 
 class VolumeShowRequest(Request, frozen=True, kw_only=True):
-    """Ask what the volume was made as."""
+    """Arguments of `dwd volume show`."""
 
 
 STATUS: Final = Verb(
-    "status", "the daemon, its bricks, mounts, room and log",
+    "status", "show the status of the daemon, bricks, mounts, capacity and log",
     StatusRequest, StatusReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 STATISTICS: Final = Verb(
-    "statistics", "counters and gauges by component",
+    "statistics", "show internal counters and gauges by component",
     StatisticsRequest, StatisticsReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 VERSION: Final = Verb(
-    "version", "versions of this program and of the running daemon",
+    "version", "show the versions of this program and the running daemon",
     VersionRequest, VersionReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 STOP: Final = Verb(
-    "stop", "end the daemon cleanly, and wait until it has ended",
+    "stop", "shut down the daemon cleanly and wait for it to exit",
     StopRequest, StopReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 CONFIG_CHECK: Final = Verb(
-    "config check", "whether the settings and the data folder are valid; needs no daemon",
+    "config check", "validate the settings and the data directory; needs no daemon",
     ConfigCheckRequest, ConfigReport, Permission.OBSERVE, AuditClass.READ,
 )  # fmt: skip
 FSCK: Final = Verb(
-    "fsck", "walk every inode, extent, segment and shard; exit code 1 with findings",
+    "fsck", "check every inode, extent, segment and shard; exit code 1 if problems are found",
     FsckRequest, FsckReport, Permission.OPERATE, AuditClass.READ, streams=True,
 )  # fmt: skip
 VOLUME_SHOW: Final = Verb(
-    "volume show", "identity, protection and formats of the volume",
+    "volume show", "show the volume's id, protection mode and format versions",
     VolumeShowRequest, VolumeReport, Permission.OBSERVE, AuditClass.READ,
 )  # fmt: skip
 
 
 def _registry(*verbs: AnyVerb) -> Mapping[str, AnyVerb]:
     named = {verb.name: verb for verb in verbs}
-    invariant(len(named) == len(verbs), "V1", "two verbs have one name")
+    invariant(len(named) == len(verbs), "V1", "duplicate admin command name")
     return MappingProxyType(named)
 
 

@@ -1,4 +1,4 @@
-"""The verbs about the authority that signs the certificates of a cluster's nodes."""
+"""Admin commands for the certificate authority (CA) that signs node certificates."""
 
 from typing import Annotated, Final
 
@@ -7,30 +7,30 @@ from dwd.wire.verb import AuditClass, Permission, Request, Verb, option
 
 
 class AuthorityRotateRequest(Request, frozen=True, kw_only=True):
-    """Ask for another authority."""
+    """Arguments of `dwd ca rotate`."""
 
-    dry_run: Annotated[bool, option("say whether it could begin, and do nothing")] = False
+    dry_run: Annotated[bool, option("check whether a rotation could start, without starting it")] = False
 
     @property
     def endangers(self) -> bool:
-        """It cannot be taken back."""
+        """True except for a dry run, because a rotation cannot be undone."""
         return not self.dry_run
 
     @property
     def risk(self) -> str:
-        """Instead of bytes."""
-        return "voids all join tokens, and whoever has only a certificate of the old authority is kept out"
+        """The risk, which here concerns access rather than data."""
+        return "invalidates all join tokens and all certificates issued by the old CA"
 
 
 class AuthorityStatusRequest(Request, frozen=True, kw_only=True):
-    """Ask which authority signs."""
+    """Arguments of `dwd ca status`."""
 
 
 CA_ROTATE: Final = Verb(
-    "ca rotate", "have a new authority sign the nodes' certificates, and wait until the old one counts no more",
+    "ca rotate", "replace the cluster's certificate authority (CA) and wait until the old one is no longer trusted",
     AuthorityRotateRequest, AuthorityReport, Permission.OWN, AuditClass.DESTRUCTIVE, streams=True,
 )  # fmt: skip
 CA_STATUS: Final = Verb(
-    "ca status", "which authority signs the nodes' certificates, and for whom its change waits",
+    "ca status", "show the current certificate authority and the nodes that a rotation is waiting for",
     AuthorityStatusRequest, AuthorityReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""The verbs about conflicts: what two regions of an active-active directory changed without knowing of each other."""
+"""Admin commands for conflicts, which arise when two regions change the same item concurrently."""
 
 from typing import Annotated, Final, Literal
 
@@ -10,62 +10,67 @@ from dwd.wire.reports_conflicts import (
 )
 from dwd.wire.verb import AuditClass, PathKind, Permission, Request, Verb, argument, option
 
-_ID: Final = "the conflict, as `dwd conflict ls` names it"
+_ID: Final = "the conflict id, as shown by `dwd conflict ls`"
 
 
 class ConflictListRequest(Request, frozen=True, kw_only=True):
-    """Ask which conflicts there are."""
+    """Arguments of `dwd conflict ls`."""
 
-    after: Annotated[str, option("only those behind this one, as `dwd conflict ls` names it")] = ""
+    after: Annotated[str, option("list only the conflicts after this conflict id")] = ""
 
 
 class ConflictShowRequest(Request, frozen=True, kw_only=True):
-    """Ask about one conflict."""
+    """Arguments of `dwd conflict show`."""
 
     conflict: Annotated[str, argument(_ID)]
 
 
 class ConflictDiffRequest(Request, frozen=True, kw_only=True):
-    """Ask how its files differ."""
+    """Arguments of `dwd conflict diff`."""
 
     conflict: Annotated[str, argument(_ID)]
 
 
 class ConflictResolveRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
-    """Ask to end a conflict. What is not said is not sent: a leader of an older version knows no dry run."""
+    """Arguments of `dwd conflict resolve`. Defaults are not sent, because older leaders reject `dry_run`."""
 
     conflict: Annotated[str, argument(_ID)]
     keep: Annotated[
         Literal["winner", "loser", "both"] | None,
-        option("winner: what has the name; loser: what was kept beside it takes the name; both: they stay as they are"),
+        option(
+            "winner: keep the file that has the original name; loser: replace it with the conflict copy; both: leave "
+            "both files as they are"
+        ),
     ] = None
-    take: Annotated[str, option("this file takes the name, and both others are removed", PathKind.VOLUME)] = ""
-    dry_run: Annotated[bool, option("say what it would do, and do nothing")] = False
+    take: Annotated[
+        str, option("give this file the original name and delete both conflicting versions", PathKind.VOLUME)
+    ] = ""
+    dry_run: Annotated[bool, option("show what would be done, without doing it")] = False
 
     @property
     def endangers(self) -> bool:
-        """Of a branch, whose id names its node: that is the only copy of any number of files."""
+        """True when discarding a branch (its id names a node), which may be the only copy of many files."""
         return ":" in self.conflict and self.keep == "winner" and not self.dry_run
 
     @property
     def risk(self) -> str:
-        """What it may cost, behind its name in a sentence."""
-        return "deletes all files of that branch for good"
+        """The risk, as a phrase that follows the command name in a sentence."""
+        return "permanently deletes all files in that branch"
 
 
 CONFLICT_LS: Final = Verb(
-    "conflict ls", "what two regions changed without knowing of each other, and what a replaced home had not shipped",
+    "conflict ls", "list conflicts between regions, and changes that a former primary region had not replicated",
     ConflictListRequest, ConflictListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 CONFLICT_SHOW: Final = Verb(
-    "conflict show", "one conflict: both files, whose they are, and when it happened",
+    "conflict show", "show a conflict: both files, their origins and when it occurred",
     ConflictShowRequest, ConflictReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 CONFLICT_DIFF: Final = Verb(
-    "conflict diff", "how the two files of a conflict differ",
+    "conflict diff", "show the differences between the two files of a conflict",
     ConflictDiffRequest, ConflictDiffReport, Permission.OPERATE, AuditClass.READ,
 )  # fmt: skip
 CONFLICT_RESOLVE: Final = Verb(
-    "conflict resolve", "end a conflict: choose a file, keep both, or take a third",
+    "conflict resolve", "resolve a conflict by keeping one file, keeping both, or substituting a third",
     ConflictResolveRequest, ConflictResolveReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip

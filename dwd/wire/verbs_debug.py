@@ -1,4 +1,4 @@
-"""The verb that packs what a bug report needs."""
+"""The admin command that creates a support bundle."""
 
 from typing import Annotated, Final
 
@@ -7,23 +7,25 @@ from dwd.wire.verb import AuditClass, PathKind, Permission, Request, Verb, optio
 
 
 class DebugBundleRequest(Request, frozen=True, kw_only=True):
-    """Ask for one file with what is known of a node."""
+    """Arguments of `dwd debug bundle`."""
 
-    redact: Annotated[bool, option("hide names, addresses and paths; what belongs together can still be seen")] = False
-    output: Annotated[str, option("the file; default: dwd-bundle-TIME.tar.gz here", PathKind.FOLDER)] = ""
+    redact: Annotated[bool, option("replace names, addresses and paths with consistent pseudonyms")] = False
+    output: Annotated[
+        str, option("output file (default: dwd-bundle-TIME.tar.gz in the current directory)", PathKind.FOLDER)
+    ] = ""
 
 
 class DebugBundleReport(Report, frozen=True, kw_only=True):
-    """The file that was written, and what could not be had for it."""
+    """The bundle that was written, and the items that could not be collected."""
 
     output: str
     size: ByteCount
     redacted: bool
-    files: tuple[str, ...]  # in it
-    missing: tuple[str, ...]  # each says what, and why
+    files: tuple[str, ...]  # the files in the bundle
+    missing: tuple[str, ...]  # each item with the reason
 
 
 DEBUG_BUNDLE: Final = Verb(
-    "debug bundle", "pack what a bug report needs into one file, without secrets; needs no daemon",
+    "debug bundle", "collect diagnostics for a bug report into one file, without secrets; needs no daemon",
     DebugBundleRequest, DebugBundleReport, Permission.OWN, AuditClass.READ,
 )  # fmt: skip

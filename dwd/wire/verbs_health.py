@@ -1,4 +1,4 @@
-"""The verbs about health: what is wrong, and what of it is known and need not be said for a while."""
+"""Admin commands for viewing health and muting known problems."""
 
 from typing import Annotated, Final
 
@@ -7,39 +7,39 @@ from dwd.wire.verb import AuditClass, Permission, Request, Verb, argument, optio
 
 
 class HealthRequest(Request, frozen=True, kw_only=True):
-    """Ask what is wrong, by code."""
+    """Arguments of `dwd health`."""
 
 
 class HealthDetailRequest(Request, frozen=True, kw_only=True):
-    """Ask for each finding."""
+    """Arguments of `dwd health detail`."""
 
 
 class HealthMuteRequest(Request, frozen=True, kw_only=True, rename={"duration": "for"}):
-    """Ask that a code does not count for a while."""
+    """Arguments of `dwd health mute`."""
 
-    code: Annotated[str, argument("such as DWFS_BRICK_MISSING; `dwd health` lists those that apply")]
-    duration: Annotated[str, option("for how long: 90s, 30m, 2h, 7d")]
+    code: Annotated[str, argument("a health code, such as DWFS_BRICK_MISSING; `dwd health` lists the active codes")]
+    duration: Annotated[str, option("how long to mute the code, such as 90s, 30m, 2h or 7d")]
 
 
 class HealthUnmuteRequest(Request, frozen=True, kw_only=True):
-    """Ask that a code counts again."""
+    """Arguments of `dwd health unmute`."""
 
-    code: Annotated[str, argument("the code that is muted")]
+    code: Annotated[str, argument("the health code to unmute")]
 
 
 HEALTH: Final = Verb(
-    "health", "what is wrong, by code, and what to do; exit code 1 if anything is to be done",
+    "health", "show active health codes and their remedies; exit code 1 if action is needed",
     HealthRequest, HealthReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 HEALTH_DETAIL: Final = Verb(
-    "health detail", "each finding with its evidence; exit code 1 if anything is to be done",
+    "health detail", "show each health finding with its evidence; exit code 1 if action is needed",
     HealthDetailRequest, HealthDetailReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 HEALTH_MUTE: Final = Verb(
-    "health mute", "let a code not count on this node for a while, unless it gets worse",
+    "health mute", "mute a health code on this node for a period, or until it gets worse",
     HealthMuteRequest, MuteReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip
 HEALTH_UNMUTE: Final = Verb(
-    "health unmute", "let a code count again",
+    "health unmute", "unmute a health code",
     HealthUnmuteRequest, MuteReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""The verbs about metrics."""
+"""Admin commands for metrics."""
 
 from typing import Annotated, Final
 
@@ -9,11 +9,11 @@ from dwd.wire.verb import AuditClass, PathKind, Permission, Request, Verb, argum
 
 
 class MetricsShowRequest(Request, frozen=True, kw_only=True):
-    """Ask for every metric as it is now."""
+    """Arguments of `dwd metrics show`."""
 
 
 class SeriesRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One series. Of a histogram `value` is the sum, and `counts` how many fell below each bound, but not the last."""
+    """One series. For a histogram, `value` is the sum and `counts` holds the non-cumulative bucket counts."""
 
     metric: str
     labels: dict[str, str]
@@ -22,16 +22,16 @@ class SeriesRow(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MetricsShowReport(Report, frozen=True, kw_only=True):
-    """Every series; `bounds`: of histograms, in seconds, before a last one that has none."""
+    """All series. `bounds` holds the histogram bucket bounds in seconds; one unbounded bucket follows."""
 
     bounds: tuple[float, ...]
     series: tuple[SeriesRow, ...]
 
 
 class MetricsWriteRequest(Request, frozen=True, kw_only=True):
-    """Ask for the files that other programs show the metrics with."""
+    """Arguments of `dwd metrics write`."""
 
-    folder: Annotated[str, argument("where they are written; made if it is absent", PathKind.FOLDER)]
+    folder: Annotated[str, argument("output directory; created if it does not exist", PathKind.FOLDER)]
 
 
 class MetricsWriteReport(Report, frozen=True, kw_only=True):
@@ -41,28 +41,28 @@ class MetricsWriteReport(Report, frozen=True, kw_only=True):
 
 
 class MetricsCertificateRequest(Request, frozen=True, kw_only=True):
-    """Ask for a certificate with which figures may be read."""
+    """Arguments of `dwd metrics certificate`."""
 
-    folder: Annotated[str, argument("where it is written; made if it is absent", PathKind.FOLDER)]
+    folder: Annotated[str, argument("output directory; created if it does not exist", PathKind.FOLDER)]
 
 
 class MetricsCertificateReport(Report, frozen=True, kw_only=True):
-    """The files that were written, and how long they are good."""
+    """The certificate files that were written, and their validity period."""
 
-    files: tuple[str, ...]  # the authority's certificate, the reader's, its key
-    server_name: str  # what the nodes are called in theirs
+    files: tuple[str, ...]  # the CA certificate, the client certificate and the client key
+    server_name: str  # the server name in the nodes' certificates
     days: int
 
 
 METRICS_CERTIFICATE: Final = Verb(
-    "metrics certificate", "write a certificate with which Prometheus may read `/metrics` over TLS; needs no daemon",
+    "metrics certificate", "write a TLS client certificate for Prometheus to scrape `/metrics`; needs no daemon",
     MetricsCertificateRequest, MetricsCertificateReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 METRICS_SHOW: Final = Verb(
-    "metrics show", "every metric as it is now, as `/metrics` has it",
+    "metrics show", "show the current value of every metric, as served at `/metrics`",
     MetricsShowRequest, MetricsShowReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 METRICS_WRITE: Final = Verb(
-    "metrics write", "write Grafana's dashboards and Prometheus's rules of this version; needs no daemon",
+    "metrics write", "write the Grafana dashboards and Prometheus alerting rules; needs no daemon",
     MetricsWriteRequest, MetricsWriteReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip

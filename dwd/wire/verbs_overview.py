@@ -1,4 +1,4 @@
-"""The verbs that let a person watch: in a terminal, and in a browser."""
+"""Admin commands for live monitoring in a terminal or a browser."""
 
 from typing import Annotated, Final
 
@@ -10,31 +10,33 @@ from dwd.wire.verb import AuditClass, Permission, Request, Verb, option
 
 
 class TopRequest(Request, frozen=True, kw_only=True):
-    """Ask for everything at one look."""
+    """Arguments of `dwd top`."""
 
-    once: Annotated[bool, option("show it once and end, as it does wherever nobody can watch")] = False
-    since: Annotated[float, option("of the last hour's figures only those after this time"), msgspec.Meta(ge=0)] = 0.0
+    once: Annotated[bool, option("print once and exit (the default when output is not a terminal)")] = False
+    since: Annotated[
+        float, option("include only the last hour's samples taken after this Unix time"), msgspec.Meta(ge=0)
+    ] = 0.0
 
 
 class DelaysRequest(Request, frozen=True, kw_only=True):
-    """Ask what was waited for."""
+    """Arguments of `dwd delays`."""
 
-    last: Annotated[float, option("of the last so many seconds"), msgspec.Meta(ge=0)] = 300.0
+    last: Annotated[float, option("how many seconds to look back (default: 300)"), msgspec.Meta(ge=0)] = 300.0
 
 
 class UiRequest(Request, frozen=True, kw_only=True):
-    """Ask for an address of the page that one browser may open."""
+    """Arguments of `dwd ui`."""
 
 
 TOP: Final = Verb(
-    "top", "health, room, bricks, speed and repair at one look, live in a terminal",
+    "top", "show a live view of health, capacity, bricks, performance and repair",
     TopRequest, OverviewReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 DELAYS: Final = Verb(
-    "delays", "what kept this node waiting lately: its log, bricks, other nodes and regions, mounts",
+    "delays", "show this node's recent waits for its log, bricks, other nodes, regions and mounts",
     DelaysRequest, DelaysReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 UI: Final = Verb(
-    "ui", "print the address of the node's page, with a login for one browser",
+    "ui", "print a one-time login URL for this node's web UI",
     UiRequest, UiReport, Permission.OBSERVE, AuditClass.READ,
 )  # fmt: skip

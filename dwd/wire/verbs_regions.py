@@ -1,4 +1,4 @@
-"""The verbs about regions: how a group of them is made, how it grows and shrinks, and how far each is."""
+"""Admin commands for creating a group of regions, managing its members and monitoring replication."""
 
 from typing import Annotated, Final
 
@@ -8,110 +8,120 @@ from dwd.wire.reports_cluster import TokenReport
 from dwd.wire.reports_regions import RegionListReport, RegionReport
 from dwd.wire.verb import AuditClass, Permission, Request, Verb, argument, option
 
-_DRY_RUN: Final = "say what it would do, and do nothing"
-_REGION: Final = "the region, by name or id"
+_DRY_RUN: Final = "show what would be done, without doing it"
+_REGION: Final = "region name or id"
 
 
 class RegionTokenRequest(Request, frozen=True, kw_only=True):
-    """Ask for a token with which one region may join."""
+    """Arguments of `dwd region token create`."""
 
-    expires: Annotated[float, option("seconds that it is good for; a day unless given")] = 86_400.0
-    listen: Annotated[str, option("HOST:PORT, for a node that never listened; chosen unless given")] = ""
+    expires: Annotated[float, option("token lifetime in seconds (default: one day)")] = 86_400.0
+    listen: Annotated[
+        str, option("HOST:PORT to listen on if this node is not listening yet (default: chosen automatically)")
+    ] = ""
 
 
 class RegionAddRequest(Request, frozen=True, kw_only=True):
-    """Ask to join the group of a token."""
+    """Arguments of `dwd region add`."""
 
-    token: Annotated[str, option("what `dwd region token create` printed in the other region")]
-    listen: Annotated[str, option("HOST:PORT, for a node that never listened; chosen unless given")] = ""
-    witness: Annotated[bool, option("it votes on what counts as done and who is home, and has no data")] = False
+    token: Annotated[str, option("the token printed by `dwd region token create` in the other region")]
+    listen: Annotated[
+        str, option("HOST:PORT to listen on if this node is not listening yet (default: chosen automatically)")
+    ] = ""
+    witness: Annotated[
+        bool, option("join as a witness, which counts toward write quorums and failover votes but stores no files")
+    ] = False
 
 
 class RegionListRequest(Request, frozen=True, kw_only=True):
-    """Ask which regions there are."""
+    """Arguments of `dwd region ls`."""
 
 
 class RegionStatusRequest(Request, frozen=True, kw_only=True):
-    """Ask how one region is."""
+    """Arguments of `dwd region status`."""
 
-    region: Annotated[str, argument(f"{_REGION}; nothing: all of them")] = ""
+    region: Annotated[str, argument(f"{_REGION} (default: all regions)")] = ""
 
 
 class RegionPauseRequest(Request, frozen=True, kw_only=True):
-    """Ask to send nothing to a region, and take nothing from it."""
+    """Arguments of `dwd region pause`."""
 
     region: Annotated[str, argument(_REGION)]
 
 
 class RegionResumeRequest(Request, frozen=True, kw_only=True):
-    """Ask to go on with a region that is paused."""
+    """Arguments of `dwd region resume`."""
 
     region: Annotated[str, argument(_REGION)]
 
 
 class RegionLimitRequest(Request, frozen=True, kw_only=True):
-    """Ask that bytes go slower or faster to and from a region."""
+    """Arguments of `dwd region limit`."""
 
     region: Annotated[str, argument(_REGION)]
-    rate: Annotated[float, argument("MiB a second, each way, from 0.25 on; 0: no bound")]
-    begins: Annotated[str, option("HH:MM (UTC): only from then on, each day")] = msgspec.field(
-        default="00:00", name="from"
+    rate: Annotated[float, argument("MiB per second in each direction, at least 0.25; 0 for no limit")]
+    begins: Annotated[str, option("start of the daily period in which the limit applies, as HH:MM (UTC)")] = (
+        msgspec.field(default="00:00", name="from")
     )
-    ends: Annotated[str, option("HH:MM (UTC): only until then, each day")] = msgspec.field(default="00:00", name="to")
+    ends: Annotated[str, option("end of the daily period in which the limit applies, as HH:MM (UTC)")] = msgspec.field(
+        default="00:00", name="to"
+    )
 
 
 class RegionSyncRequest(Request, frozen=True, kw_only=True):
-    """Ask to compare all that a region is the home of with what is here."""
+    """Arguments of `dwd region sync`."""
 
     region: Annotated[str, argument(_REGION)]
 
 
 class RegionRemoveRequest(Request, frozen=True, kw_only=True):
-    """Ask to take a region out of the group for good."""
+    """Arguments of `dwd region remove`."""
 
     region: Annotated[str, argument(_REGION)]
-    force: Annotated[bool, option("although it is the home of something, or has changes that are nowhere else")] = False
+    force: Annotated[
+        bool, option("remove the region even if it is a primary or has changes that no other region has")
+    ] = False
     dry_run: Annotated[bool, option(_DRY_RUN)] = False
 
     @property
     def endangers(self) -> bool:
-        """Only when safety is waived."""
+        """True only if --force overrides the safety checks."""
         return self.force and not self.dry_run
 
 
 REGION_TOKEN: Final = Verb(
-    "region token create", "print a token with which one more region may join; a volume that has none is the first",
+    "region token create", "print a token that lets one region join; a standalone volume becomes the first region",
     RegionTokenRequest, TokenReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 REGION_ADD: Final = Verb(
-    "region add", "make this volume, which must be empty, a region of the group that made a token",
+    "region add", "join this volume, which must be empty, to a group of regions using a token",
     RegionAddRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 REGION_LS: Final = Verb(
-    "region ls", "every region: state, and how much has not crossed yet, in seconds, bytes and commands",
+    "region ls", "list regions with their state and replication lag in seconds, bytes and commands",
     RegionListRequest, RegionListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 REGION_STATUS: Final = Verb(
-    "region status", "one region, as `dwd region ls` shows it",
+    "region status", "show one region in the format of `dwd region ls`",
     RegionStatusRequest, RegionListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 REGION_PAUSE: Final = Verb(
-    "region pause", "send nothing to a region, and take nothing from it, until it is resumed",
+    "region pause", "pause replication to and from a region",
     RegionPauseRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 REGION_RESUME: Final = Verb(
-    "region resume", "go on with a region that was paused",
+    "region resume", "resume replication with a paused region",
     RegionResumeRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 REGION_LIMIT: Final = Verb(
-    "region limit", "how fast bytes may go to and from a region, all day or at some time of it",
+    "region limit", "limit the replication bandwidth to and from a region, all day or for a daily period",
     RegionLimitRequest, RegionListReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 REGION_SYNC: Final = Verb(
-    "region sync", "fetch from a region whatever is not here as it is there",
+    "region sync", "compare with a remote region and resync any differences",
     RegionSyncRequest, RegionReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip
 REGION_REMOVE: Final = Verb(
-    "region remove", "take a region out of the group for good; its volume keeps what it has",
+    "region remove", "permanently remove a region from the group; its volume keeps its data",
     RegionRemoveRequest, RegionReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip

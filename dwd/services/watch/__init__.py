@@ -1,1 +1,1 @@
-"""What a node says of itself: health, figures, traces, and the answers of its verbs."""
+"""Monitoring services of a node: health, metrics, traces and status."""

@@ -1,4 +1,4 @@
-"""What the verbs answer, from the services' statistics. There is no second set of counters."""
+"""Responses to the status commands, built from the services' own statistics."""
 
 from collections.abc import Callable, Iterator
 from typing import Final, Literal
@@ -52,14 +52,14 @@ from dwd.wire.reports import (
 )
 from dwd.wire.reports_protection import ScrubReport
 
-_FEW_ROWS: Final = 1000  # segments that are counted one by one for status
-_COUNT_ROWS_MAX: Final = 100_000  # more are shown as this many
+_FEW_ROWS: Final = 1000  # up to this many segments are counted exactly
+_COUNT_ROWS_MAX: Final = 100_000  # larger counts are capped at this value
 _FORMATS: Final = {"identity": 1, "superblock": 1, "shard": 1, "wal": 1, "store": 1, "commands": 1}
 
 
 @attrs.frozen
 class NodeFacts:
-    """What does not change while the daemon runs."""
+    """Facts about the node that are fixed at startup."""
 
     identity: VolumeIdentity
     version: str
@@ -67,14 +67,14 @@ class NodeFacts:
     started: float  # trio's clock
     wal_bytes: Callable[[], int]
     mirrors: Callable[[], MirrorCount]
-    metadata_symptoms: Callable[[], tuple[Symptom, ...]]  # of its mirrors, and of the other nodes
-    level: Level  # what the settings say is to be survived
-    unmet: str  # what else they ask for in vain
+    metadata_symptoms: Callable[[], tuple[Symptom, ...]]  # problems with the mirrors and the other nodes
+    level: Level  # the configured failure domain level
+    unmet: str  # describes any other setting that the volume does not meet
 
 
 @attrs.define
 class Administration:
-    """Reads every service."""
+    """The source of status information, with read access to every service."""
 
     facts: NodeFacts
     consensus: Consensus
@@ -91,12 +91,12 @@ class Administration:
     protecting: Protecting
     healer: Healer
     stopping: bool = False
-    metrics_at: str = ""  # the address, once it is served
-    metrics_problem: str = ""  # why it is not
-    ui_at: str = ""  # the address of the page, once it is served
+    metrics_at: str = ""  # URL of the metrics endpoint, once it is served
+    metrics_problem: str = ""  # why metrics are not served
+    ui_at: str = ""  # URL of the web UI, once it is served
 
     def status(self) -> StatusReport:
-        """The daemon and its volume at one look."""
+        """Return a summary of the daemon and its volume."""
         bricks, healing, conversions = self.bricks(), self._healing(), self.protecting.conversions()
         problems = self.problems()
         state: Literal["serving", "degraded", "stopping"] = "degraded" if problems else "serving"
@@ -134,15 +134,15 @@ class Administration:
         )
 
     def problems(self) -> tuple[str, ...]:
-        """What is wrong at the moment, each with what to do."""
+        """Return a description of each current problem, with its remedy."""
         return tuple(symptom.text for symptom in self.symptoms())
 
     def symptoms(self) -> tuple[Symptom, ...]:
-        """The same, by code."""
+        """Return the current problems with their health codes."""
         wanted, now, bricks = self.facts.identity.protection.name, self.protection_now(), self.register.bricks
         listed = self.bricks()
         seen = [brick for brick in listed if bricks.condition(BrickId(brick.id)).is_seen]
-        is_known = len(seen) == len(listed)  # a node that starts has still to ask others for their bricks
+        is_known = len(seen) == len(listed)  # a starting node has not yet probed remote bricks
         return (
             *self.facts.metadata_symptoms(),
             *brick_symptoms(seen),
@@ -153,7 +153,7 @@ class Administration:
         )
 
     def _settings_symptoms(self) -> Iterator[Symptom]:
-        """What the settings ask for, and the volume has not."""
+        """Yield the settings that the volume does not meet."""
         facts = self.facts
         if facts.unmet:
             yield Symptom(health.SETTING_UNMET, "settings", facts.unmet)
@@ -162,10 +162,10 @@ class Administration:
         yield from domain_symptoms(facts.identity.protection, facts.level, self.register.domains(facts.level))
 
     def connected(self) -> tuple[MountStatus, ...]:
-        """The mounts that are here."""
+        """Return the connected mounts."""
         return tuple(
             MountStatus(
-                label=shown_text(m.label),  # the mount has escaped it, as a name
+                label=shown_text(m.label),  # already escaped as a name by the mount
                 session=m.session.hex(),
                 pid=m.pid,
                 exclusive=m.exclusive,
@@ -175,16 +175,16 @@ class Administration:
         )
 
     def protection_now(self) -> str:
-        """What is written gets."""
+        """Return the protection mode that new data currently gets."""
         return self.protecting.now(self.facts.identity.protection).name
 
     def space_status(self) -> SpaceStatus:
-        """Room at the volume's protection."""
+        """Return the volume's capacity and usage at its protection mode."""
         available, used = self.space.room().available, self.metadata.state.volume.used
         return SpaceStatus(total=self.space.total(), available=available, used=used)
 
     def bricks(self) -> tuple[BrickStatus, ...]:
-        """All that were not removed."""
+        """Return the status of every brick that has not been removed."""
         register = self.register
         rooms = register.bricks.rooms()
         return tuple(
@@ -208,12 +208,12 @@ class Administration:
         return SegmentsStatus(live=live, dead=dead, bytes=self.metadata.state.volume.stored_bytes)
 
     def _rows_of(self, letter: bytes) -> int:
-        """Few are counted as they are now, many as they were some seconds ago."""
+        """Count a table's rows. Small counts are exact; large ones may be a few seconds old."""
         few = sum(1 for _ in self.store.range(*keys.table(letter), _FEW_ROWS))
         return few if few < _FEW_ROWS else max(few, self.store.count_durable(*keys.table(letter), _COUNT_ROWS_MAX))
 
     def statistics(self, component: str) -> StatisticsReport:
-        """Every counter, as component.name."""
+        """Return the counters of one component, or of all, keyed as component.name."""
         parts: dict[str, attrs.AttrsInstance] = {
             "log": self.consensus.statistics(),
             "store": self.store.statistics(),
@@ -240,7 +240,7 @@ class Administration:
         return StatisticsReport(values=chosen)
 
     def volume(self) -> VolumeReport:
-        """What the volume was made as."""
+        """Return the volume's identity, protection mode, format versions and bricks."""
         return VolumeReport(
             id=self.facts.identity.volume.hex(),
             created=self.facts.identity.created // NS_PER_S,
@@ -251,7 +251,7 @@ class Administration:
 
 
 def shown_scrub(status: ScrubStatus) -> ScrubReport:
-    """What scrub status says of it."""
+    """Convert the scrubber's status to the response of `dwd scrub status`."""
     return ScrubReport(
         running=status.running,
         hurried=status.hurried,
@@ -268,7 +268,7 @@ def shown_scrub(status: ScrubStatus) -> ScrubReport:
 
 
 def shown_healing(healing: HealerStatus) -> HealingStatus:
-    """What status and heal status say of it."""
+    """Convert the healer's status to the form shown by `dwd status` and `dwd heal status`."""
     return HealingStatus(
         state=healing.state,
         degraded=healing.waiting_segments,

@@ -1,7 +1,7 @@
-"""The findings of a node by code: since when, how many, which of them count, and what an operator muted.
+"""The health state of a node: active health codes, their counts and start times, and mutes.
 
-Rules: looked at every few seconds and whenever somebody asks, never waiting for anything; a mute ends with its time, or
-when the code stands for more things than when it was muted. At most FINDINGS_MAX are told one by one; all are counted.
+Health is evaluated every few seconds and on each request, without blocking. A mute ends when it expires or when the
+code's count rises above its count at the time of muting. At most FINDINGS_MAX findings are listed; all are counted.
 """
 
 import logging
@@ -32,18 +32,18 @@ _PLACES: Final = {code.name: (_ORDER[code.severity], place) for place, code in e
 
 
 class MuteKeeper(Protocol):
-    """What keeps mutes over a restart (dwd.adapters.operator_files). Its calls block."""
+    """Persistent storage for mutes (dwd.adapters.operator_files). Its methods block."""
 
     def read(self) -> Mutes:
-        """All of them."""
+        """Return all stored mutes."""
 
     def write(self, mutes: Mutes) -> None:
-        """Keep these. Raises StoreFailed."""
+        """Replace the stored mutes. Raises StoreFailed."""
 
 
 @attrs.frozen
 class CodeState:
-    """One code that applies."""
+    """An active health code."""
 
     code: HealthCode
     count: int
@@ -52,37 +52,37 @@ class CodeState:
 
     @property
     def counts(self) -> bool:
-        """Whether it is not muted."""
+        """Whether the code affects the health status, that is, whether it is not muted."""
         return self.muted_until_ns is None
 
 
 class Health:
-    """One for each node."""
+    """The health monitor of a node."""
 
     def __init__(self, symptoms: Callable[[], Iterable[Symptom]], keeper: MuteKeeper, clock: WallClock) -> None:
-        """`symptoms`: what is wrong now."""
+        """Load the stored mutes. `symptoms` returns the current problems."""
         self._symptoms = symptoms
         self._keeper = keeper
         self._clock = clock
         self._since: dict[str, int] = {}
-        self._told: dict[tuple[str, str], Symptom] = {}  # by news(), with code and subject
+        self._told: dict[tuple[str, str], Symptom] = {}  # last seen by news(), by code and subject
         self._mutes = {mute.code: mute for mute in keeper.read().mutes if mute.code in CODES}
-        self._kept = self._mutes  # by the keeper
+        self._kept = self._mutes  # the mutes as last stored
         self._changing = trio.Lock()
 
     async def run(self) -> None:
-        """Look now and then, so that `since` is right."""
+        """Evaluate health periodically, so that each code's `since` time is accurate."""
         while True:
             self.look()
-            if self._mutes != self._kept:  # one ended: it must not be back after a restart
+            if self._mutes != self._kept:  # a mute has ended and must not return after a restart
                 try:
                     await self._keep(lambda mutes: mutes)
                 except StoreFailed as failure:
-                    log.warning("which codes are muted could not be written: %s", failure)
+                    log.warning("cannot save the muted health codes: %s", failure)
             await next_beat(_PERIOD_S)
 
     def look(self) -> list[CodeState]:
-        """Every code that applies now, the worst first, and what brings others about before them."""
+        """Return the active codes, most severe first, with causes before their effects."""
         return self._states(self._symptoms())
 
     def _states(self, symptoms: Iterable[Symptom]) -> list[CodeState]:
@@ -105,9 +105,9 @@ class Health:
         return sorted(states, key=lambda state: _PLACES[state.code.name])
 
     def news(self) -> tuple[list[Symptom], list[Symptom]]:
-        """What has come, and what has gone, since this was asked last: for the log, which has neither table nor page.
+        """Return the symptoms that have appeared and those that have cleared since the last call, for logging.
 
-        One thing with one code is one, whatever is said of it by now. Of more than FINDINGS_MAX the others are no news.
+        A symptom is identified by its code and subject, not by its text. Only the first FINDINGS_MAX are considered.
         """
         now = {(symptom.code.name, symptom.subject): symptom for symptom in islice(self._symptoms(), FINDINGS_MAX)}
         come = [symptom for key, symptom in now.items() if key not in self._told]
@@ -115,18 +115,18 @@ class Health:
         self._told = now
         return come, gone
 
-    # ---- what an operator asks ----
+    # ---- admin commands ----
 
     def report(self) -> HealthReport:
-        """By code."""
+        """Return the health summary, with one row per code."""
         return _report(self.look())
 
     def detail(self) -> HealthDetailReport:
-        """One by one."""
+        """Return the individual findings."""
         return self.both()[1]
 
     def both(self) -> tuple[HealthReport, HealthDetailReport]:
-        """By code and one by one, at one look."""
+        """Return the summary and the individual findings from a single evaluation."""
         symptoms = list(self._symptoms())
         states = self._states(symptoms)
         by_name = {state.code.name: state for state in states}
@@ -136,27 +136,27 @@ class Health:
         return _report(states), detail
 
     async def mute(self, name: str, duration: str) -> MuteReport:
-        """Let a code not count for a while.
+        """Mute a health code for the given duration.
 
         Raises:
-            Refusal: there is no such code, or it is no time.
-            StoreFailed: it cannot be kept.
+            Refusal: the code is unknown or the duration is invalid.
+            StoreFailed: the mute cannot be saved.
         """
         seconds = parse_duration(duration)
         if name not in CODES:
-            raise Refusal(f"there is no code {name!r}; `dwd health` lists those that apply")
+            raise Refusal(f"unknown health code {name!r}; `dwd health` lists the active codes")
         count = next((state.count for state in self.look() if state.code.name == name), 0)
         mute = Mute(name, self._clock.now_ns() + seconds * NS_PER_S, max(1, count))
         return await self._keep(lambda mutes: {**mutes, name: mute})
 
     async def unmute(self, name: str) -> MuteReport:
-        """Let it count again. Raises Refusal, StoreFailed."""
+        """Unmute a health code. Raises Refusal, StoreFailed."""
         if name not in self._mutes:
             raise Refusal(f"{name!r} is not muted")
         return await self._keep(lambda mutes: {code: mute for code, mute in mutes.items() if code != name})
 
     async def _keep(self, change: Callable[[dict[str, Mute]], dict[str, Mute]]) -> MuteReport:
-        """One change at a time, each on what the one before has left."""
+        """Apply a change to the mutes and save them. Changes are serialized."""
         async with self._changing, finishing():
             mutes = change(self._mutes)
             await trio.to_thread.run_sync(self._keeper.write, Mutes(tuple(mutes.values())))

@@ -1,7 +1,8 @@
-"""The last hour of a node in figures: rates and latencies made from counters that only rise. Nothing here waits.
+"""The last hour of a node's rates and latencies, derived from monotonic counters. Nothing here blocks.
 
-Rules: at most SAMPLES_MAX samples and ROOM_MAX looks at the room, the oldest go. A rate is over the last two samples:
-mounts tell what they count at times of their own, and over one it would jump between nothing and twice what it is.
+At most SAMPLES_MAX samples and ROOM_MAX space measurements are kept; the oldest are dropped. Rates span two sample
+intervals: mounts report their counters on their own schedule, so a rate over one interval would jump between zero and
+twice its true value.
 """
 
 from collections import deque
@@ -19,24 +20,24 @@ SAMPLE_S: Final = 5.0
 SAMPLES_MAX: Final = 720  # an hour
 ROOM_S: Final = 60.0
 ROOM_MAX: Final = 1440  # a day
-_OVER: Final = 2  # samples that a rate is over
+_OVER: Final = 2  # sample intervals per rate
 _OVER_S_MIN: Final = (
     SAMPLE_S - 0.1
-)  # the first look is at any time, the next at a common beat: what came at once is no rate
-_WATCHED_S_MIN: Final = 300.0  # before anything is said of what comes
-_FULL_S_MAX: Final = 10 * 365 * 86400.0  # who knows
+)  # the first sample is not aligned to the tick, and a shorter interval gives no useful rate
+_WATCHED_S_MIN: Final = 300.0  # minimum observation time for a forecast
+_FULL_S_MAX: Final = 10 * 365 * 86400.0  # no forecast beyond this
 _MEDIAN: Final = 0.5
 _SLOWEST: Final = 0.99
 
-Counts = tuple[int, ...]  # how many took less than each of SECONDS_BOUNDS and not less than the one before
+Counts = tuple[int, ...]  # non-cumulative histogram counts for the buckets of SECONDS_BOUNDS
 
 
 @attrs.frozen
 class Counted:
-    """Counters at a moment; none of them ever falls while the daemon lives."""
+    """A snapshot of counters that never decrease while the daemon runs."""
 
     time: float  # seconds since 1970
-    steady: float  # seconds of a clock that does not jump
+    steady: float  # seconds on a monotonic clock
     read: int
     written: int
     failed: int
@@ -49,7 +50,7 @@ class Counted:
 
 
 class History:
-    """One for each node."""
+    """The recent samples and space usage of a node."""
 
     def __init__(self) -> None:
         self._counted: deque[Counted] = deque(maxlen=_OVER)
@@ -57,24 +58,24 @@ class History:
         self._room: deque[tuple[float, int]] = deque(maxlen=ROOM_MAX)
 
     def take(self, now: Counted) -> None:
-        """What was counted by now."""
+        """Record a counter snapshot and derive a sample from it."""
         if self._counted and now.steady - self._counted[0].steady >= _OVER_S_MIN:
             self._samples.append(_sample(self._counted[0], now))
         self._counted.append(now)
 
     def take_room(self, steady: float, used: int) -> None:
-        """How full the volume is by now."""
+        """Record the volume's space usage, at most once every ROOM_S seconds."""
         if not self._room or steady - self._room[-1][0] >= ROOM_S:
             self._room.append((steady, used))
 
     def since(self, time: float) -> Samples:
-        """Those after a time."""
+        """Return the samples taken after `time`."""
         chosen = [sample for sample in self._samples if (sample[0] or 0.0) > time]
         columns = dict(zip(Samples.__struct_fields__, zip(*chosen, strict=True), strict=False))
         return msgspec.convert(columns, Samples)
 
     def forecast(self, available: int) -> Forecast:
-        """When so many bytes are gone, by the straight line through what was used."""
+        """Estimate when `available` bytes will be used up, by a linear fit of past usage."""
         over = self._room[-1][0] - self._room[0][0] if self._room else 0.0
         if over < _WATCHED_S_MIN:
             return Forecast(over=over)
@@ -84,7 +85,7 @@ class History:
 
 
 def slope(points: Sequence[tuple[float, float]]) -> float:
-    """Of the straight line that fits best."""
+    """Return the slope of the least-squares line through the points."""
     count = len(points)
     middle_x, middle_y = sum(x for x, _ in points) / count, sum(y for _, y in points) / count
     spread = sum((x - middle_x) ** 2 for x, _ in points)
@@ -92,9 +93,9 @@ def slope(points: Sequence[tuple[float, float]]) -> float:
 
 
 def quantile(counts: Sequence[int], share: float) -> float | None:
-    """What that share of the values is below, taken as even within a bucket; None: there are no values.
+    """Return a quantile of a histogram, interpolating linearly within a bucket, or None if it is empty.
 
-    What is above the last bound counts as the last bound.
+    Values above the last bound count as the last bound.
     """
     total = sum(counts)
     if not total:
@@ -109,7 +110,7 @@ def quantile(counts: Sequence[int], share: float) -> float | None:
 
 
 def _sample(before: Counted, now: Counted) -> Sequence[float | None]:
-    """In the order of the fields of Samples."""
+    """Return one sample, with values in the field order of `Samples`."""
     seconds = now.steady - before.steady
 
     def rate(new: int, old: int) -> float:

@@ -1,7 +1,7 @@
-"""Who may read the page: a word that lets one browser in once, and the cookie that it then has.
+"""Web UI authentication: one-time login tokens and the session cookies issued for them.
 
-Rules: neither is kept, only its hash; a word is good for WORD_S and one use, a cookie for SESSION_S or until the daemon
-ends. WORDS_MAX and SESSIONS_MAX are kept, the oldest go.
+Only hashes are stored. A token is valid for one use within WORD_S seconds, and a cookie for SESSION_S seconds or until
+the daemon stops. At most WORDS_MAX tokens and SESSIONS_MAX sessions are kept; the oldest are dropped.
 """
 
 import hashlib
@@ -17,25 +17,25 @@ _SECRET_BYTES: Final = 32
 
 
 class Logins:
-    """One for each node."""
+    """The login tokens and browser sessions of a node."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """`now` is a clock that does not jump."""
+        """Start with no tokens or sessions. `now` must be a monotonic clock."""
         self._now = now
-        self._words: dict[bytes, float] = {}  # until when
+        self._words: dict[bytes, float] = {}  # expiry time by token hash
         self._sessions: dict[bytes, float] = {}
 
     def offer(self) -> str:
-        """A new word."""
+        """Create a one-time login token."""
         return self._keep(self._words, WORDS_MAX, WORD_S)
 
     def enter(self, word: str) -> str | None:
-        """The cookie of a new session, for a word that was not used yet."""
+        """Exchange a one-time token for a session cookie. Return None if the token is invalid or expired."""
         until = self._words.pop(_hash(word), 0.0)
         return self._keep(self._sessions, SESSIONS_MAX, SESSION_S) if self._now() < until else None
 
     def admits(self, cookie: str) -> bool:
-        """Whether a cookie is of a session."""
+        """Return whether a cookie belongs to a valid session."""
         return self._now() < self._sessions.get(_hash(cookie), 0.0)
 
     def _keep(self, kept: dict[bytes, float], most: int, seconds: float) -> str:
@@ -50,5 +50,5 @@ class Logins:
 
 
 def _hash(secret: str) -> bytes:
-    """Looked up instead of the secret, so how long that takes says nothing of it."""
+    """Return the lookup key for a secret. Hashing keeps lookup times from revealing the secret."""
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()

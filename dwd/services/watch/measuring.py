@@ -1,7 +1,6 @@
-"""What a node is at the moment, as readings of its metrics: read from what the services count anyway.
+"""Collection of a node's metrics from the counters that its services already keep.
 
-Rules: nothing waits and nothing is locked: a look at what is in memory, so a disk that hangs and a group without a
-leader cost it nothing. There is no second set of counters.
+Collection reads only memory and neither blocks nor takes locks, so it works with a hung disk or without a leader.
 """
 
 from collections import Counter
@@ -26,19 +25,19 @@ from dwd.wire.reports_regions import RegionRow
 
 @attrs.define(eq=False)
 class Measuring:
-    """Reads every service."""
+    """The metrics collector, with read access to every service."""
 
     administration: Administration
     scrubber: Scrubber
     pacer: Pacer
-    is_heard: Callable[[NodeId], bool]  # whether there is a link to another node
+    is_heard: Callable[[NodeId], bool]  # whether another node is connected
     health: Health
     tracing: Tracing
-    regions: Callable[[], Iterable[RegionRow]]  # the others, where the group is led
+    regions: Callable[[], Iterable[RegionRow]]  # the other regions; known on the leader only
     _last_s: float = attrs.field(default=0.0, init=False)
 
     def readings(self) -> list[Reading]:
-        """Everything now."""
+        """Return the current readings of all metrics."""
         begun = trio.current_time()
         readings = [
             *self._identity(),
@@ -216,12 +215,12 @@ def _one(metric: Metric, value: float) -> Reading:
 
 
 def _one_of(metric: Metric, names: Iterable[str], now: str) -> Reading:
-    """A state, as a series for each that there may be."""
+    """Return one series per possible state, with value 1 for the current state."""
     return Reading(metric, {(name,): name == now for name in names})
 
 
 def _by_name(metric: Metric, names: Iterable[str], found: Iterable[str]) -> Reading:
-    """How many there are of each."""
+    """Return one series per name, with the number of its occurrences."""
     counts = Counter(found)
     series: dict[tuple[str, ...], Value] = {(name,): counts[name] for name in names}
     return Reading(metric, series)

@@ -1,4 +1,4 @@
-"""Everything that is wrong with a node, its volume, its cluster and other regions: what `dwd health` is made from."""
+"""Collection of all health symptoms of a node, its volume, its cluster and other regions, for `dwd health`."""
 
 from collections.abc import Iterator
 
@@ -16,10 +16,10 @@ from dwd.wire.health import Symptom
 def every_symptom(
     administration: Administration, history: History, scrubber: Scrubber, authority: Rotating, regions: RegionLag
 ) -> Iterator[Symptom]:
-    """All that there are: those of status, and what is no reason to call a volume degraded."""
+    """Yield all symptoms: those shown by `dwd status`, and those that do not mark the volume as degraded."""
     yield from administration.symptoms()
     yield from few_mirror_symptoms(administration.facts.mirrors(), alone=administration.consensus.alone)
-    if administration.register.bricks.rooms():  # before they were measured nothing is known
+    if administration.register.bricks.rooms():  # free space is unknown until the bricks are measured
         room, used = administration.space.last_room(), administration.metadata.state.volume.used
         yield from room_symptoms(room, used, history.forecast(room.available), METADATA_FLOOR_BYTES)
     if administration.consensus.leads:

@@ -1,7 +1,6 @@
-"""A node and its volume at one look, from what its services say of themselves; and what it was in the last hour.
+"""The overview of a node and its volume, with the last hour of history.
 
-Rules: a look is at what is in memory: nothing waits and nothing is locked. There is no second set of counters: the
-history is of those that the page of metrics shows.
+It reads only memory and neither blocks nor takes locks. The history uses the same counters as the metrics endpoint.
 """
 
 from collections.abc import Callable, Sequence
@@ -35,7 +34,7 @@ _NAMES: Final = tuple(name for name in OPERATIONS if name not in {*_READS, *_WRI
 
 @attrs.frozen(eq=False)
 class Overview:
-    """One for each node."""
+    """The source of a node's overview for `dwd top` and the web UI."""
 
     administration: Administration
     health: Health
@@ -48,15 +47,15 @@ class Overview:
     history: History
 
     async def run(self) -> None:
-        """Keep the history."""
+        """Record history samples until cancelled."""
         while True:
             self.history.take(self._counted())
-            if self.administration.register.bricks.rooms():  # before they were measured nothing is known
+            if self.administration.register.bricks.rooms():  # unknown until the bricks are measured
                 self.history.take_room(trio.current_time(), self.administration.metadata.state.volume.used)
             await next_beat(SAMPLE_S)
 
     def report(self, since: float) -> OverviewReport:
-        """Everything now, and the figures after a time."""
+        """Return the current overview, with the samples taken after `since`."""
         services = self.administration
         facts, space = services.facts, services.space_status()
         (health, detail), shown = self.health.both(), self.nodes.show()
@@ -122,5 +121,5 @@ class Overview:
 
 
 def _worst_first(bricks: tuple[BrickStatus, ...]) -> tuple[BrickStatus, ...]:
-    """Those that are cut off are sound ones."""
+    """Sort unhealthy bricks first, so that truncating the list drops healthy ones."""
     return tuple(sorted(bricks, key=lambda brick: (brick.state == "online", brick.standing == "active", brick.id)))

@@ -1,4 +1,4 @@
-"""What is wrong, from how bricks, healing, room and scrub stand: pure, each with its code and a sentence for people."""
+"""Pure functions that derive health symptoms from the state of bricks, repair, free space and scrub."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -16,8 +16,8 @@ from dwd.wire.reports import BrickStatus, ConversionProgress, HealingStatus
 from dwd.wire.reports_overview import Forecast
 
 _HEALING: Final = "segments"
-_FULL_S_LEAST: Final = 4 * 86400  # time to buy a disk
-_WATCHED_S_LEAST: Final = 6 * 3600  # what is copied in an hour says nothing of the days to come
+_FULL_S_LEAST: Final = 4 * 86400  # warn early enough to buy a disk
+_WATCHED_S_LEAST: Final = 6 * 3600  # an hour of bulk copying does not predict the next days
 _STATES: Final[dict[str, HealthCode]] = {
     "suspected": health.BRICK_SUSPECTED,
     "missing": health.BRICK_MISSING,
@@ -25,15 +25,15 @@ _STATES: Final[dict[str, HealthCode]] = {
     "faulted": health.BRICK_FAULTED,
     "other-volume": health.BRICK_FOREIGN,
 }
-_LOST: Final = "if it is lost: `dwd brick replace {} FOLDER`"
+_LOST: Final = "if it is lost, run `dwd brick replace {} FOLDER`"
 _REMEDIES: Final = {
-    "suspected": "look at its disk; `dwd brick drain {}` empties it while it works",
-    "other-volume": "`dwd brick ls` says what is where",
+    "suspected": "check its disk; `dwd brick drain {}` moves its data off while it still works",
+    "other-volume": "`dwd brick ls` shows which brick is at each path",
 }
 
 
 def brick_symptoms(bricks: Iterable[BrickStatus]) -> Iterator[Symptom]:
-    """Of those that are not as they should be."""
+    """Yield a symptom for each brick that is not online or has been ejected."""
     for brick in bricks:
         evidence = brick.evidence.removeprefix(f"brick {brick.path}: ").removeprefix(f"brick {brick.id}: ")
         subject, why = f"brick {brick.id}", f": {evidence}" if evidence else ""
@@ -47,110 +47,130 @@ def brick_symptoms(bricks: Iterable[BrickStatus]) -> Iterator[Symptom]:
 
 
 def mode_symptoms(wanted: str, now: str, full: Sequence[BrickId]) -> Iterator[Symptom]:
-    """What is written is less protected than is wanted."""
+    """Yield a symptom if new data gets weaker protection than configured."""
     if wanted == now:
         return
     if full:
         names = ", ".join(map(str, full))
         text = (
-            f"what is written gets {now} and not {wanted}, for bricks are full ({names}): delete files, or add bricks"
+            f"new data is written as {now} instead of {wanted} because bricks are full ({names}): delete files or "
+            "add bricks"
         )
         yield Symptom(health.BRICKS_FULL, "volume", text, len(full))
     else:
-        text = f"what is written gets {now}, for the bricks are too few for {wanted}: bring bricks back, or add some"
+        text = (
+            f"new data is written as {now} because too few bricks are available for {wanted}: bring bricks back "
+            "online or add more"
+        )
         yield Symptom(health.PROTECTION_FALLBACK, "volume", text)
 
 
 def domain_symptoms(protection: Protection, level: Level, domains: int) -> Iterator[Symptom]:
-    """The loss of one domain of a level is to be survived, and would not be.
+    """Yield a symptom if there are too few failure domains to survive the loss of one at the given level.
 
-    Where there are several but too few, a weaker mode makes up for it in what is written, and not in what was stored.
+    With several domains, but too few, a fallback mode protects new data; existing data remains at risk.
     """
     if protection.m and 0 < domains < protection.least_domains:
-        what, there = ("", "is 1") if domains == 1 else (f" by what is stored as {protection.name}", f"are {domains}")
+        what, there = ("", "is 1") if domains == 1 else (f" for data stored as {protection.name}", f"are {domains}")
         text = (
-            f"the loss of a {level} is to be survived, and would not be{what}: {protection.name} needs "
-            f"{protection.least_domains} {level}s, and there {there}; add some, or ask for less"
+            f"the loss of a {level} cannot be tolerated as configured{what}: {protection.name} needs "
+            f"{protection.least_domains} {level}s, and there {there}; add more, or lower the availability setting"
         )
         yield Symptom(health.FEW_DOMAINS, "volume", text)
 
 
 def healing_symptoms(healing: HealingStatus) -> Iterator[Symptom]:
-    """Segments that are not as they are meant to be."""
+    """Yield symptoms for segments that are lost, degraded, damaged or at a fallback mode."""
     if healing.lost:
-        text = f"{healing.lost} segments cannot be read: bring the missing bricks back (`dwd what-if lose`, `dwd fsck`)"
+        text = (
+            f"{healing.lost} segments are unreadable: bring the missing bricks back online (see `dwd what-if lose`, "
+            "`dwd fsck`)"
+        )
         yield Symptom(health.SEGMENTS_LOST, _HEALING, text, healing.lost)
     if healing.zero_margin:
-        text = f"{healing.zero_margin} segments have no margin: the next loss takes bytes"
+        text = f"{healing.zero_margin} segments have no redundancy left: one more brick failure will cause data loss"
         yield Symptom(health.ZERO_MARGIN, _HEALING, text, healing.zero_margin)
-    mended = healing.degraded - healing.lost  # what cannot be read is not healed either
+    mended = healing.degraded - healing.lost  # unreadable segments cannot be healed
     if mended > 0:
-        waiting = f"; {healing.waiting} shards wait for a brick: add or replace one" if healing.waiting else ""
-        text = f"{mended} segments are below their protection, and are being healed{waiting}"
+        waiting = (
+            f"; {healing.waiting} shards have no brick to be rebuilt on: add or replace a brick"
+            if healing.waiting
+            else ""
+        )
+        text = f"{mended} segments are degraded and are being healed{waiting}"
         yield Symptom(health.DEGRADED, _HEALING, text, mended)
     if healing.damaged:
         why = f": {healing.problem}" if healing.problem else ""
-        text = f"{healing.damaged} segments have damaged shards that are not mended yet{why}"
+        text = f"{healing.damaged} segments have damaged shards that are not yet repaired{why}"
         yield Symptom(health.DAMAGED, _HEALING, text, healing.damaged)
     if healing.at_fallback:
-        text = f"{healing.at_fallback} segments have less than their protection until there are bricks for it: add some"
+        text = (
+            f"{healing.at_fallback} segments have weaker protection than configured because there are too few bricks: "
+            "add bricks"
+        )
         yield Symptom(health.AT_FALLBACK, _HEALING, text, healing.at_fallback)
 
 
 def conversion_symptoms(conversions: Iterable[ConversionProgress]) -> Iterator[Symptom]:
-    """Of those that wait."""
+    """Yield a symptom for each stalled conversion."""
     for one in conversions:
         if one.problem:
-            text = f"the conversion of {one.path} waits: {one.problem}"
-            unnamed = f"a conversion waits: {one.problem}"
+            text = f"the conversion of {one.path} is stalled: {one.problem}"
+            unnamed = f"a conversion is stalled: {one.problem}"
             yield Symptom(health.CONVERSION_WAITS, one.path, text, unnamed=unnamed)
 
 
 def room_symptoms(room: Room, used: int, forecast: Forecast, metadata_floor: int) -> Iterator[Symptom]:
-    """What does not fit any more, or soon will not. `used`: bytes of file data."""
+    """Yield symptoms for space that has run out or soon will. `used` is in bytes of file data."""
     left = room.available / max(1, used + room.available)
     if room.available <= 0:
-        yield Symptom(health.VOLUME_FULL, "volume", "no byte of file data fits on the bricks any more")
+        yield Symptom(health.VOLUME_FULL, "volume", "the bricks have no free space for file data")
     elif left < NEARLY_FULL:
-        yield Symptom(health.VOLUME_FILLS, "volume", f"{left:.1%} of the room for files is left")
+        yield Symptom(health.VOLUME_FILLS, "volume", f"only {left:.1%} of the volume's capacity is free")
     elif forecast.full_in is not None and forecast.full_in < _FULL_S_LEAST and forecast.over >= _WATCHED_S_LEAST:
         hours, days = forecast.over / 3600, forecast.full_in / 86400
-        text = f"as it has filled up in the last {hours:.0f} h, the volume is full in {days:.1f} days"
+        text = f"at the growth rate of the last {hours:.0f} h, the volume will be full in {days:.1f} days"
         yield Symptom(health.VOLUME_FILLS, "volume", text)
     if room.metadata_free < metadata_floor:
-        text = f"the device of the data folder has {room.metadata_free} bytes left, and removing files needs them"
+        text = (
+            f"the data directory's device has only {room.metadata_free} bytes free, which are reserved for deleting "
+            "files"
+        )
         yield Symptom(health.METADATA_FULL, "data folder", text)
 
 
 def lost_mirror_symptoms(problems: Iterable[str]) -> Iterator[Symptom]:
-    """Mirrors of the metadata that there could be, or were asked for."""
+    """Return a symptom for each problem with a possible or configured metadata mirror."""
     return (Symptom(health.METADATA_MIRRORS, "metadata", text) for text in problems)
 
 
 def shown_mirrors(mirrors: MirrorCount, *, alone: bool) -> str:
-    """How many mirrors of the metadata there are, and why there are no more."""
+    """Describe the number of metadata mirrors and, if some are missing, the reason."""
     said = f"{mirrors.counting} of {mirrors.wanted}"
     if mirrors.counting >= mirrors.wanted:
         return said
     if not alone:
-        return f"{said}: in a cluster the other nodes have the metadata"
+        return f"{said}: in a cluster the other nodes hold copies of the metadata"
     if mirrors.forced or mirrors.devices is None or mirrors.devices >= mirrors.wanted:
-        return f"{said}: the others are made as soon as bricks take them"
+        return f"{said}: the rest will be created as soon as bricks can hold them"
     if not mirrors.devices:
-        return f"{said}: no brick is on another device than the data folder"
-    return f"{said}: too few devices, {mirrors.devices} with bricks beside that of the data folder"
+        return f"{said}: all bricks are on the same device as the data directory"
+    return f"{said}: too few devices (only {mirrors.devices} with bricks, apart from the data directory's)"
 
 
 def few_mirror_symptoms(mirrors: MirrorCount, *, alone: bool) -> Iterator[Symptom]:
-    """Who has several devices expects to survive their loss; who has one does not."""
+    """Yield a symptom if a standalone node has several devices but too few for its metadata mirrors.
+
+    An operator with several devices expects to survive their loss; one with a single device does not.
+    """
     if alone and not mirrors.forced and mirrors.devices and max(mirrors.devices, mirrors.counting) < mirrors.wanted:
-        remedy = f"add a brick on another device, or say that it is enough: metadata_mirrors = {mirrors.devices}"
+        remedy = f"add a brick on another device, or accept this by setting metadata_mirrors = {mirrors.devices}"
         text = f"metadata mirrors: {shown_mirrors(mirrors, alone=alone)}; {remedy}"
         yield Symptom(health.METADATA_MIRRORS, "devices", text)
 
 
 def scrub_symptoms(scrub: ScrubStatus) -> Iterator[Symptom]:
-    """A pass that is late."""
+    """Yield a symptom if the scrub will miss its deadline."""
     if scrub.started and scrub.margin_s < 0:
-        text = f"at the pace of now the scrub ends {-scrub.margin_s / 3600:.1f} h after its deadline"
+        text = f"at the current rate the scrub will finish {-scrub.margin_s / 3600:.1f} h after its deadline"
         yield Symptom(health.SCRUB_LATE, "scrub", text)

@@ -1,7 +1,7 @@
-"""The spans of a node and of its mounts, on their way to whoever collects them.
+"""Buffering and export of the spans of a node and its mounts.
 
-Rules: SPANS_MAX wait at most, and what is more is dropped and counted: a collector that is down or slow costs spans,
-and never an operation's time. A batch that could not be given away is kept and tried again, later each time.
+At most SPANS_MAX spans are buffered; further ones are dropped and counted. A slow or unavailable collector therefore
+loses spans but never delays an operation. A batch that fails to export is retried with exponential backoff.
 """
 
 import logging
@@ -41,63 +41,63 @@ class _Held:
 
 @attrs.define(eq=False)
 class Tracing:
-    """The port Sink of a node. `wanted` None: nothing is traced."""
+    """A node's implementation of the `Sink` port. Tracing is disabled if `wanted` is None."""
 
     clock: WallClock
     wanted: TracingWanted | None
-    instance: str  # which node
+    instance: str  # identifies the node
     exported: int = attrs.field(default=0, init=False)
     dropped: int = attrs.field(default=0, init=False)
-    failed: int = attrs.field(default=0, init=False)  # attempts to give a batch away
+    failed: int = attrs.field(default=0, init=False)  # failed export attempts
     _is_failing: bool = attrs.field(default=False, init=False)
     _held: deque[_Held] = attrs.field(factory=deque, init=False)
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
 
     @property
     def is_on(self) -> bool:
-        """Whether anything is traced."""
+        """Whether tracing is enabled."""
         return self.wanted is not None
 
     @property
     def slow_s(self) -> float:
-        """What takes so long is told in any case."""
+        """The duration in seconds from which a request is recorded even if it was not sampled."""
         return float("inf") if self.wanted is None else self.wanted.slow_s
 
-    # -- The port Sink -------------------------------------------------------------------------------------------------
+    # -- The Sink port --
 
     def now_ns(self) -> int:
-        """The time of day."""
+        """Return the wall-clock time in nanoseconds."""
         return self.clock.now_ns()
 
     def new_id(self) -> bytes:
-        """Of a span."""
+        """Return a new span id."""
         return os.urandom(SPAN_BYTES)
 
     def record(self, span: Span) -> None:
-        """Keep a span of this node."""
+        """Buffer a span of this node."""
         self._hold(_Held(_DAEMON, self.instance, span))
 
-    # -- What others asked for -----------------------------------------------------------------------------------------
+    # -- Requests from other processes --
 
     def told(self, label: str, spans: Sequence[Span], dropped: int) -> None:
-        """Keep what a mount has told."""
+        """Buffer the spans reported by a mount."""
         with self._lock:
             self.dropped += dropped
         for span in spans:
             self._hold(_Held(_MOUNT, label, span))
 
     def begin(self, context: bytes) -> Active:
-        """What another process asks for, in the trace that it named."""
+        """Start a span for another process's request, in the trace given by its context."""
         return Active(trace_of(context), self.new_id(), self)
 
     def end(self, active: Active, parent: bytes, name: str, took_s: float, failure: str) -> None:
-        """It is over now."""
+        """Finish a span started by begin() and buffer it."""
         now = self.now_ns()
         begun = now - round(took_s * 1e9)
         self.record(Span(active.trace, active.id, parent, name, SpanKind.SERVER, begun, now, failure))
 
     def serving(self, name: str, context: bytes) -> AbstractContextManager[object]:
-        """What another node asked for, while it is done; with an empty context nothing is traced."""
+        """Return a context manager that traces a request from another node, unless `context` is empty."""
         if not context or not self.is_on:
             return nullcontext()
         return self._served(name, context)
@@ -112,39 +112,39 @@ class Tracing:
             TRACE.reset(token)
 
     def late(self, session: bytes, correlation: int, name: str, took_s: float, failure: str) -> None:
-        """A mount's request that nobody traced was slow, or failed."""
+        """Record a span for a mount request that was not sampled but was slow or failed."""
         context = derived_context(session, correlation)
         self.end(Active(trace_of(context), self.new_id(), self), span_of(context), name, took_s, failure)
 
-    # -- To the collector ----------------------------------------------------------------------------------------------
+    # -- Export --
 
     async def run(self, send: Send) -> None:
-        """Give away what is there, for ever; `send` raises a Fault if it is worth another attempt, or a Refusal."""
+        """Export spans until cancelled. `send` raises a Fault if a retry may help, and a Refusal otherwise."""
         pause_s = _GATHER_S
         while True:
             await trio.sleep(pause_s)
             pause_s = _GATHER_S if await self._give(send) else min(_AGAIN_MOST_S, 2 * pause_s)
 
     async def _give(self, send: Send) -> bool:
-        """Give away all that is there; False: the collector does not take it now."""
+        """Export all buffered spans. Return False if the collector is unavailable."""
         while batch := self._batch():
             try:
                 await send(encode_spans(_by_resource(batch)))
             except Fault as fault:
-                self._note_failure("the collector does not take traces now; they are kept for a while: %s", fault)
+                self._note_failure("the trace collector is unavailable; buffering spans and retrying: %s", fault)
                 return False
-            except DwError as refusal:  # it will never be taken
-                self._note_failure("the collector refuses traces; they are dropped: %s", refusal)
+            except DwError as refusal:  # permanent failure
+                self._note_failure("the trace collector rejected spans; dropping them: %s", refusal)
                 self._forget(len(batch), taken=False)
             else:
                 self._forget(len(batch), taken=True)
                 if self._is_failing:
                     self._is_failing = False
-                    log.info("the collector takes traces again")
+                    log.info("the trace collector is accepting spans again")
         return True
 
     def _note_failure(self, event: str, error: DwError) -> None:
-        """Said once, until it works again."""
+        """Count a failure, and log it only if the previous export succeeded."""
         self.failed += 1
         if not self._is_failing:
             self._is_failing = True
