@@ -1,5 +1,6 @@
-"""What the cores are owed by the world (ports.py), made of real disks, databases, sockets, clocks and entropy.
+"""Drivers that implement the interfaces in `dwd.ports` with real disks, databases, sockets and clocks.
 
-Rules: an OSError never leaves this package: it becomes a Fault, or the Refusal that the port names, whose text
-says what failed where and what to do. Calls block, unless they say otherwise; services put them in threads.
+An OSError never leaves this package. It is converted to a Fault, or to the Refusal that the port specifies, with a
+message that says what failed, where, and what to do. Calls block unless documented otherwise; services run them in
+threads.
 """

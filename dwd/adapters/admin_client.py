@@ -1,6 +1,7 @@
-"""Calling a daemon's admin socket, blocking: what the command line does.
+"""Blocking client for a daemon's admin socket, used by the command line.
 
-Rules: nothing waits for ever. A daemon that shows no sign of life for ANSWER_S_MAX, or what was said, is unreachable.
+Every wait has a timeout. A daemon that sends nothing for ANSWER_S_MAX seconds, or for the timeout given by the caller,
+is reported as unreachable.
 """
 
 import os
@@ -27,19 +28,19 @@ from dwd.wire.admin import (
 from dwd.wire.reports import Report
 from dwd.wire.verb import Request, Verb
 
-ANSWER_S_MAX: Final = 30  # six heartbeats of a long call
+ANSWER_S_MAX: Final = 30  # six heartbeat intervals of a long-running command
 
 ReportT = TypeVar("ReportT", bound=Report)
 
 
 class NotRunning(Unreachable):
-    """No daemon listens on the data folder's socket."""
+    """No daemon is listening on the data directory's socket."""
 
     code = "not-running"
 
 
 class AdminConnection:
-    """A connection to a daemon. Made by open_admin()."""
+    """A connection to a daemon's admin socket, created by open_admin()."""
 
     def __init__(self, data: Path, connected: socket.socket, answer_s: int = ANSWER_S_MAX) -> None:
         self._data = data
@@ -51,16 +52,16 @@ class AdminConnection:
 
     @property
     def pid(self) -> int:
-        """The daemon's process; 0 if it is in another pid namespace."""
+        """The daemon's process ID, or 0 if it runs in another PID namespace."""
         return peer_process(self._socket)
 
     def call(
         self, verb: Verb[Request, ReportT], request: Request, show: Callable[[Progress], None]
     ) -> ReportT | Failed:
-        """Do a call and wait for its end.
+        """Run an admin command and wait for its result, passing progress updates to `show`.
 
         Raises:
-            Unreachable: the connection broke, the daemon is silent, or its answer cannot be read.
+            Unreachable: the connection was lost, the daemon timed out, or its reply cannot be decoded.
         """
         self._calls += 1
         body = encode_call(verb, request)
@@ -74,38 +75,38 @@ class AdminConnection:
                     return decode_report(verb, answer.report)
                 show(answer)
         except BlockingIOError:
-            raise Unreachable(f"{self._data}: the daemon has not answered for {self._answer_s} s") from None
+            raise Unreachable(f"{self._data}: the daemon did not respond within {self._answer_s} s") from None
         except OSError as error:
-            raise Unreachable(f"{self._data}: the connection to the daemon broke: {error.strerror}") from error
+            raise Unreachable(f"{self._data}: lost the connection to the daemon: {error.strerror}") from error
         except BadRequest as error:
-            raise Unreachable(f"{self._data}: the daemon's answer cannot be read: {error}") from error
+            raise Unreachable(f"{self._data}: cannot decode the daemon's reply: {error}") from error
 
     def _receive(self) -> Frame:
         while not self._received:
             count = self._socket.recv_into(self._reader.space())
             if count == 0:
-                raise Unreachable(f"{self._data}: the daemon ended the connection before it answered")
+                raise Unreachable(f"{self._data}: the daemon closed the connection before replying")
             self._received.extend(self._reader.received(count))
         return self._received.pop(0)
 
 
 @contextmanager
 def open_admin(data: Path, answer_s: int = ANSWER_S_MAX) -> Iterator[AdminConnection]:
-    """Connect to the daemon of a data folder; `answer_s`: for how long its silence is borne.
+    """Connect to the daemon that serves a data directory, with a timeout of `answer_s` seconds per wait.
 
     Raises:
-        NotRunning: there is none.
-        NotPermitted: this user may not connect.
-        Unreachable: it does not accept.
+        NotRunning: no daemon is running.
+        NotPermitted: this user is not allowed to connect.
+        Unreachable: the daemon does not accept the connection.
     """
     try:
         connected = connect(data, SOCKET_NAME, answer_s)
     except (FileNotFoundError, ConnectionRefusedError, NotADirectoryError):
         raise NotRunning(f"{data}: no daemon is running") from None
     except PermissionError:
-        raise NotPermitted(f"{data / SOCKET_NAME}: this user may not connect") from None
+        raise NotPermitted(f"{data / SOCKET_NAME}: this user is not allowed to connect") from None
     except BlockingIOError:
-        raise Unreachable(f"{data}: the daemon has accepted no connection for {answer_s} s") from None
+        raise Unreachable(f"{data}: the daemon did not accept the connection within {answer_s} s") from None
     except OSError as error:
         raise Unreachable(f"{data / SOCKET_NAME}: cannot connect: {error.strerror}") from error
     with connected:
@@ -113,7 +114,7 @@ def open_admin(data: Path, answer_s: int = ANSWER_S_MAX) -> Iterator[AdminConnec
 
 
 class Process:
-    """A process that is not our child, to be waited for. Its pid cannot come to mean another one meanwhile."""
+    """A handle for waiting on a process that is not a child. It uses a pidfd, so PID reuse is harmless."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
@@ -123,7 +124,10 @@ class Process:
             self._fd = None
 
     def wait_ended(self, timeout_s: float) -> bool:
-        """Wait for its end; False if it lives on. A process that cannot be seen counts as ended."""
+        """Wait for the process to exit, and return False on timeout.
+
+        A process that is not visible from here is treated as having exited.
+        """
         if self._fd is None:
             return True
         poll = select.poll()

@@ -1,7 +1,8 @@
-"""Which authorities a node takes, and which signs for it: files of DATA/cluster, and the port CertificateIssuer.
+"""The certificate authority (CA) files in DATA/cluster, and the `CertificateIssuer` implementation.
 
-Rules: each change replaces one file, whole; whatever a crash leaves between two of them is a state from which the next
-look goes on. The key of an authority is here before its certificate counts. An authority is known by its fingerprint.
+The files record which CAs the node trusts and which one signs. Each change atomically replaces one file, and the next
+poll can resume from any state that a crash leaves between two changes. A CA's key is stored before its certificate is
+trusted. A CA is identified by its fingerprint.
 """
 
 from collections.abc import Sequence
@@ -18,31 +19,31 @@ from dwd.wire.peer_messages import AuthorityStanding
 
 
 class AuthorityFiles:
-    """Of one node. Everything blocks."""
+    """The CA files of one node. All methods block."""
 
     def __init__(self, folder: Path) -> None:
-        """`folder`: DATA/cluster."""
+        """Use the files in `folder`, which is DATA/cluster."""
         self._folder = folder
 
-    # -- What is there -------------------------------------------------------------------------------------------------
+    # -- Queries -------------------------------------------------------------------------------------------------------
 
     def trusted(self) -> tuple[bytes, ...]:
-        """The certificates (PEM) of all that count; the first signs. Raises CorruptIdentity."""
+        """Return the certificates (PEM) of all trusted CAs, the signing CA first. Raises CorruptIdentity."""
         with reading(self._folder / CA) as raw:
             return certificates.each_of(raw)
 
     def signing(self) -> Authority:
-        """The one that signs; without its key, if that is not here. Raises CorruptIdentity."""
+        """Return the signing CA, with an empty key if this node does not hold it. Raises CorruptIdentity."""
         certificate = self.trusted()[0]
         return self.find(certificate) or Authority(certificate, b"")
 
     def find(self, certificate: bytes) -> Authority | None:
-        """An authority with its key, if that is here. Raises CorruptIdentity."""
+        """Return the CA with this certificate, or None if this node lacks its key. Raises CorruptIdentity."""
         found = certificates.fingerprint(certificate)
         return next((one for one in self._held() if certificates.fingerprint(one.certificate) == found), None)
 
     def _held(self) -> list[Authority]:
-        """All of which the key is here."""
+        """Return all CAs whose key this node holds."""
         held: list[Authority] = []
         if (self._folder / CA_KEY).exists():
             with reading(self._folder / CA_KEY) as key:
@@ -59,7 +60,10 @@ class AuthorityFiles:
             return certificates.taken_apart(raw)
 
     def standing(self, *, current: bool) -> AuthorityStanding:
-        """What this node takes, shows and holds. Raises CorruptIdentity. `current`: whether all connections show it."""
+        """Report which CAs this node trusts, holds keys for, and has its certificate from.
+
+        `current` says whether all connections present the node's current certificate. Raises CorruptIdentity.
+        """
         trusted = self.trusted()
         with reading(self._folder / NODE) as raw:
             issuers = [one for one in trusted if certificates.is_issued_by(certificates.der_of(raw), one)]
@@ -70,30 +74,33 @@ class AuthorityFiles:
             current=current,
         )
 
-    # -- What is changed -----------------------------------------------------------------------------------------------
+    # -- Updates -------------------------------------------------------------------------------------------------------
 
     def offer(self, authority: Authority) -> None:
-        """Keep an authority that is to come, durably, in the place of any other such. Raises StoreFailed."""
+        """Durably store the next CA, replacing any pending one. Raises StoreFailed."""
         with storing(self._folder / CA_NEXT):
             replace_file(self._folder / CA_NEXT, authority.certificate + authority.key)
 
     def trust(self, every: Sequence[bytes]) -> None:
-        """Let these count (PEM), the first sign. Raises StoreFailed."""
+        """Trust exactly these CA certificates (PEM); the first is the signing CA. Raises StoreFailed."""
         with storing(self._folder / CA):
             replace_file(self._folder / CA, b"".join(every))
 
     def sign_with(self, certificate: bytes) -> None:
-        """Let an authority sign that is trusted; a witness has no key of any. Raises CorruptIdentity, StoreFailed."""
+        """Make an already trusted CA the signing CA.
+
+        A witness holds no CA key, so only the order of its certificates changes. Raises CorruptIdentity, StoreFailed.
+        """
         if (self._folder / CA_KEY).exists():
             found = self.find(certificate)
             if found is None:
-                raise CorruptIdentity(f"{self._folder}: the key of the new authority is not here")
+                raise CorruptIdentity(f"{self._folder}: the key of the new certificate authority is missing")
             with storing(self._folder / CA_KEY):
                 replace_file(self._folder / CA_KEY, found.key)
         self.trust([certificate, *(one for one in self.trusted() if one != certificate)])
 
     def trust_only(self, certificate: bytes) -> None:
-        """No other authority counts any more. Raises StoreFailed."""
+        """Stop trusting every CA except this one. Raises StoreFailed."""
         self.trust([certificate])
         with storing(self._folder / CA_NEXT):
             (self._folder / CA_NEXT).unlink(missing_ok=True)
@@ -101,42 +108,47 @@ class AuthorityFiles:
 
 
 class Issuer:
-    """The port CertificateIssuer: the authority that signs, as it was at the last reload()."""
+    """The `CertificateIssuer` implementation, which uses the signing CA as of the last reload()."""
 
     def __init__(self, volume: VolumeId, files: AuthorityFiles, clock: WallClock) -> None:
-        """Raises CorruptIdentity."""
+        """Load the signing CA. Raises CorruptIdentity."""
         self._volume = volume
         self._files = files
         self._clock = clock
         self.reload()
 
     def reload(self) -> None:
-        """Another may sign now. Raises CorruptIdentity."""
+        """Reload the signing CA, which may have changed. Raises CorruptIdentity."""
         self._authority = self._files.signing()
 
     @property
     def ca(self) -> bytes:
-        """Its certificate (PEM)."""
+        """The CA certificate (PEM)."""
         return self._authority.certificate
 
     @property
     def ca_key(self) -> bytes:
-        """Its key (PEM): what a full member is given. Empty on a witness."""
+        """The CA key (PEM), which every full member receives. Empty on a witness."""
         return self._authority.key
 
     @property
     def fingerprint(self) -> bytes:
-        """SHA-256 of its certificate: what a token pins."""
+        """The SHA-256 of the CA certificate, which join tokens pin."""
         return certificates.fingerprint(self._authority.certificate)
 
     def key_of(self, csr: bytes) -> bytes:
-        """BLAKE3 of the public key that a certificate is asked for. Raises BadRequest: it is no request."""
+        """Return the BLAKE3 hash of the public key in a CSR. Raises BadRequest if the CSR is invalid."""
         return certificates.key_of(csr)
 
     def issue(self, node: NodeId, csr: bytes) -> bytes:
-        """A certificate (PEM) for a node. Raises BadRequest: it is no request; NotPermitted: this is a witness."""
+        """Issue a certificate (PEM) for a node.
+
+        Raises:
+            BadRequest: the CSR is invalid.
+            NotPermitted: this node is a witness.
+        """
         if not self._authority.key:
             raise NotPermitted(
-                "this node has no key of the authority (a witness), and issues no certificates: ask another"
+                "this node is a witness and has no CA key, so it cannot issue certificates; use another node"
             )
         return certificates.issue(self._authority, csr, self._volume, node, self._clock.now_ns())

@@ -1,7 +1,7 @@
-"""A daemon in the background: this program again, in a session of its own, writing to DATA/dwd.log.
+"""Background daemon startup: this program is run again in a new session, logging to DATA/dwd.log.
 
-Rules: what the daemon says when it cannot start comes back to whoever started it. The log is kept
-bounded: one that has grown too long is put aside at a start, over the one put aside before.
+Startup errors are reported back to the launching process. To limit its size, a log that has grown too large is rotated
+at startup, replacing the previously rotated log.
 """
 
 import os
@@ -39,10 +39,10 @@ class _SaidError(msgspec.Struct, frozen=True):
 
 
 class BackgroundDaemon:
-    """A daemon that was just started; made by start_background()."""
+    """A newly started daemon process, created by start_background()."""
 
     def __init__(self, log: Path, log_start: int | None, process: subprocess.Popen[bytes]) -> None:
-        """`log_start`: where it begins to write in its log; None: the log is new."""
+        """Wrap `process`. `log_start` is the offset where its output begins, or None if the log is new."""
         self.log = log
         self._log_start = log_start or 0
         self._log_is_new = log_start is None
@@ -50,21 +50,25 @@ class BackgroundDaemon:
 
     @property
     def pid(self) -> int:
-        """Its process."""
+        """The daemon's process ID."""
         return self._process.pid
 
     def failure(self) -> Failed | None:
-        """Why it has ended; None while it lives. One that was refused leaves no log: the folder may be anybody's."""
+        """Return the reason that the daemon exited, or None while it is running.
+
+        If the start was refused, a newly created log is deleted, because the directory may be in use for something
+        else.
+        """
         code = self._process.poll()
         if code is None:
             return None
-        for line in reversed(self._last_lines()):  # others may write there too: the one that was started first
+        for line in reversed(self._last_lines()):  # a daemon that was started earlier may write to the same log
             with suppress(*UNDECODABLE):
                 said = msgspec.json.decode(line, type=_SaidError).error
                 if self._log_is_new and not said.fault:
                     self.log.unlink(missing_ok=True)
                 return Failed(said.code, said.message, said.remedy, said.fault)
-        text = f"the daemon ended with {code} while it started; see {self.log}"
+        text = f"the daemon exited with status {code} during startup; see {self.log}"
         return Failed("bug", text, REMEDIES["bug"], fault=True)
 
     def _last_lines(self) -> list[bytes]:
@@ -75,10 +79,10 @@ class BackgroundDaemon:
 
 
 def start_background(data: Path, arguments: list[str]) -> BackgroundDaemon:
-    """Start `dwd serve` with these arguments, as a process that outlives us.
+    """Start `dwd serve` with these arguments as a detached process.
 
     Raises:
-        BadConfig: the data folder or the log in it cannot be made.
+        BadConfig: the data directory or its log file cannot be created.
     """
     log = data / LOG_NAME
     try:
@@ -96,12 +100,12 @@ def start_background(data: Path, arguments: list[str]) -> BackgroundDaemon:
                 start_new_session=True,
             )
     except OSError as error:
-        raise BadConfig(f"{log}: cannot be made: {error.strerror}") from error
+        raise BadConfig(f"{log}: cannot be created: {error.strerror}") from error
     return BackgroundDaemon(log, None if is_new else start, process)
 
 
 def _search_path() -> str:
-    """Where this very package was found: it need not be installed."""
+    """Return a PYTHONPATH that includes this package, which may not be installed."""
     ours = str(Path(dwd.__file__ or "").parent.parent)
     return os.pathsep.join(filter(None, (ours, os.environ.get("PYTHONPATH"))))
 

@@ -1,6 +1,7 @@
-"""A connection to another daemon for threads: one request at a time, every wait bounded.
+"""Blocking connection to another daemon, for use in threads: one request at a time, with timeouts.
 
-Rules: after any failure but the other end's own answer the connection is closed: what comes next on it is not known.
+Any failure other than an error reply from the peer closes the connection, because the state of the stream is then
+unknown.
 """
 
 import select
@@ -17,21 +18,23 @@ from dwd.codec.frame import HEADER_BYTES, decode_header, encode_header
 from dwd.model.cluster import parse_address
 from dwd.model.errors import BadRequest, NotTrusted, Unreachable
 
-CONNECT_S_MAX: Final = 3.0  # a machine that is gone does not even refuse
-_SEND_JOIN_BYTES: Final = 16 * 1024  # as much as a record of TLS holds
+CONNECT_S_MAX: Final = 3.0  # a host that is down does not even refuse the connection
+_SEND_JOIN_BYTES: Final = 16 * 1024  # the capacity of one TLS record
 
 
 class BlockingLine:
-    """A connection after TLS; the greeting is the first exchange."""
+    """A blocking TLS connection. The first exchange on it must be the protocol handshake."""
 
     def __init__(
         self, address: str, where: str, context: ssl.SSLContext, check: Callable[[ssl.SSLSocket], object]
     ) -> None:
-        """Connect. `where` names the other end in messages; `check` raises NotTrusted for a wrong one.
+        """Connect to `address` and perform the TLS handshake.
+
+        `where` names the peer in error messages. `check` must raise NotTrusted if the peer is not the expected one.
 
         Raises:
-            Unreachable: there is no connection.
-            NotTrusted: somebody else answers.
+            Unreachable: the connection cannot be established.
+            NotTrusted: the peer is not the expected one.
         """
         self.context: Final = context
         self._where = where
@@ -53,16 +56,16 @@ class BlockingLine:
             raise NotTrusted(f"{where}: {refusal}") from refusal
         self._deadline = 0.0
         self._is_sound = True
-        self.protocol = 0  # the version that both speak, once they are greeted
+        self.protocol = 0  # the negotiated protocol version, set after the handshake
 
     def _failure(self, error: OSError) -> Unreachable | NotTrusted:
-        """What to raise for an OSError; it stays the cause."""
-        reason = "it does not answer in time" if isinstance(error, TimeoutError) else error.strerror or str(error)
+        """Translate an OSError. The caller chains the original as the cause."""
+        reason = "timed out" if isinstance(error, TimeoutError) else error.strerror or str(error)
         return trust_error(self._where, error) or Unreachable(f"{self._where}: {reason}")
 
     @property
     def is_usable(self) -> bool:
-        """Whether another request may be sent: nothing failed, and the other end has not hung up meanwhile."""
+        """Whether another request can be sent: nothing has failed and the peer has not disconnected."""
         if not self._is_sound:
             return False
         poll = select.poll()
@@ -70,18 +73,18 @@ class BlockingLine:
         return not poll.poll(0)
 
     def close(self) -> None:
-        """Hang up; whatever waits on it fails."""
+        """Close the connection. Any operation waiting on it fails."""
         self._is_sound = False
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
 
     def allow(self, within_s: float) -> None:
-        """Whatever comes next is to be over within so many seconds."""
+        """Set the deadline for subsequent operations to `within_s` seconds from now."""
         self._deadline = monotonic() + within_s
 
     def send(self, body: bytes, payload: Sequence[bytes | memoryview], within_s: float) -> None:
-        """Send a request; the whole exchange is to be over within so many seconds. Raises Unreachable."""
+        """Send a request, allowing `within_s` seconds for it and its reply. Raises Unreachable."""
         self.allow(within_s)
         length = sum(map(len, payload))
         first = encode_header(0, len(body), length) + body
@@ -103,11 +106,13 @@ class BlockingLine:
                 sent += self._socket.send(view[sent:])
 
     def receive(self, body_max: int, payload_max: int, into: memoryview | None = None) -> tuple[bytes, bytearray]:
-        """The next frame's body and payload; the payload goes to `into` if it has that length.
+        """Receive a frame and return its body and payload.
+
+        If `into` has exactly the payload's length, the payload is written there and the returned one is empty.
 
         Raises:
-            Unreachable: the connection broke, or it took too long.
-            BadRequest: what came is no frame of ours.
+            Unreachable: the connection was lost or timed out.
+            BadRequest: the received data is not a valid frame.
         """
         try:
             header = self._exactly(bytearray(HEADER_BYTES))
@@ -135,7 +140,7 @@ class BlockingLine:
             self._bound()
             count = self._socket.recv_into(view[filled:])
             if not count:
-                raise ConnectionResetError(0, "it hung up")
+                raise ConnectionResetError(0, "connection closed by the peer")
             filled += count
 
     def _bound(self) -> None:

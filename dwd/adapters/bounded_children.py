@@ -1,7 +1,7 @@
-"""Work that may hang, each in a process of its own that gets so long and no longer.
+"""Subprocesses with a timeout, for work that may hang.
 
-Rules: what looks at a disk that is dead cannot be interrupted, in a thread not even by the end of its process; a child
-can be left behind. What a child has said before its time was over counts: it says one thing after the other.
+I/O on a dead disk cannot be interrupted. A thread stuck in it even prevents its process from exiting, whereas a child
+process can be abandoned. A child reports line by line, so the output that it produced before the timeout is kept.
 """
 
 import os
@@ -16,15 +16,15 @@ from typing import Final
 import attrs
 
 _READ_BYTES: Final = 1 << 16
-_REAP_S: Final = 0.2  # a killed child is waited for so long
+_REAP_S: Final = 0.2  # how long to wait for a killed child
 
 
 @attrs.frozen
 class Said:
-    """What came of one child."""
+    """The output of one child process."""
 
-    lines: tuple[bytes, ...]  # whole ones, without their ends
-    problem: str  # why there may be more that it has not said; empty: that is all
+    lines: tuple[bytes, ...]  # complete lines, without line terminators
+    problem: str  # why the output may be incomplete; empty if it is complete
 
 
 @attrs.define
@@ -39,7 +39,10 @@ class _Child:
 def perform_bounded(
     works: Mapping[str, Callable[[], Iterable[bytes]]], *, seconds: float, bytes_most: int
 ) -> dict[str, Said]:
-    """Do all of it at once; each work gives lines. `bytes_most`: of each one's lines."""
+    """Run each job concurrently in its own process and collect the lines that it yields.
+
+    `seconds` is the timeout, and `bytes_most` limits the output of each job.
+    """
     children = {name: _begin(work) for name, work in works.items()}
     deadline = time.monotonic() + seconds
     while waiting := [child for child in children.values() if not child.ended]:
@@ -70,7 +73,7 @@ def _begin(work: Callable[[], Iterable[bytes]]) -> _Child:
             _write(writing, line + b"\n")
         code = 0
     except BrokenPipeError:
-        code = 0  # enough was said
+        code = 0  # the parent has stopped reading
     finally:
         if code:
             traceback.print_exc()
@@ -90,22 +93,22 @@ def _receive(child: _Child, bytes_most: int) -> None:
     if not said:
         child.ended = True
     elif len(child.said) > bytes_most:
-        child.problem, child.ended = f"it is longer than {bytes_most} bytes", True
+        child.problem, child.ended = f"output exceeds {bytes_most} bytes", True
 
 
 def _end(child: _Child, seconds: float) -> None:
     os.close(child.pipe)
     if not child.ended:
-        child.problem = f"it has not ended within {seconds:g} s"
+        child.problem = f"timed out after {seconds:g} s"
     if child.problem:
         os.kill(child.pid, signal.SIGKILL)
     code = _reaped(child.pid)
     if code and not child.problem:
-        child.problem = f"it ended with {code}"
+        child.problem = f"exited with status {code}"
 
 
 def _reaped(pid: int) -> int:
-    """How it ended; 0 also for one that not even a kill ends: it is left to whoever inherits it."""
+    """Return the child's exit status, or 0 if it does not exit even when killed and is abandoned."""
     deadline = time.monotonic() + _REAP_S
     while time.monotonic() < deadline:
         found, status = os.waitpid(pid, os.WNOHANG)
@@ -120,5 +123,5 @@ def _outcome(child: _Child) -> Said:
 
 
 def _lines(said: bytes) -> Iterator[bytes]:
-    """Whole ones: what follows the last end was cut off."""
+    """Return the complete lines. Anything after the last newline was truncated and is dropped."""
     return iter(said.split(b"\n")[:-1])

@@ -1,7 +1,8 @@
-"""A brick in a directory: one file a shard, header page then body, under shards/XX/SEGMENT.INDEX.
+"""Directory-backed brick: one file per shard, at shards/XX/SEGMENT.INDEX.
 
-Rules: a shard is written once, and never over another one that is there; it is complete only if its header and
-checksums verify, which every read checks for the blocks it touches. Any thread may call.
+A shard file holds a header page followed by the body. It is written once and never overwrites an existing shard. It is
+complete only if its header and checksums verify; every read checks this for the blocks that it touches. All methods are
+thread-safe.
 """
 
 import errno
@@ -41,38 +42,39 @@ from dwd.ports import BrickSpace
 
 _SPARE: Final = "spare"
 _STRAYS: Final = "strays"
-_OWN_LINKS: Final = 2  # of a folder, beside one for each folder in it
+_OWN_LINKS: Final = 2  # a directory's link count, not counting one per subdirectory
 _SHARD_NAME: Final = re.compile(r"([0-9a-f]{16})\.(0|[1-9][0-9]?)")
-_PREFETCH_AT: Final = 2  # waits for one shard, so that a single small read does not cost a whole shard
-_VERIFY_BYTES: Final = 16 * BLOCK_BYTES  # read at a time
-_WOULD_WAIT: Final = frozenset({errno.EAGAIN, errno.EOPNOTSUPP})  # the second: a file system that cannot tell
+_PREFETCH_AT: Final = 2  # disk waits on a shard before it is prefetched, so that one small read does not load all of it
+_VERIFY_BYTES: Final = 16 * BLOCK_BYTES  # bytes per read
+# EOPNOTSUPP: the file system does not support RWF_NOWAIT
+_WOULD_WAIT: Final = frozenset({errno.EAGAIN, errno.EOPNOTSUPP})
 
 
 def create_brick(path: Path, volume: VolumeId, brick: BrickId) -> "BrickDirectory":
-    """Make an absent or empty folder a brick, and open it. Raises as make_brick and open_brick do."""
+    """Create a brick in a missing or empty directory and open it. Raises as make_brick and open_brick do."""
     make_brick(path, volume, brick)
     return open_brick(path, volume, brick)
 
 
 def open_brick(path: Path, volume: VolumeId, brick: BrickId) -> "BrickDirectory":
-    """Open a brick that exists.
+    """Open an existing brick.
 
     Raises:
-        VolumeMismatch: the folder is another brick.
-        BrickFault: it is missing, damaged or read-only.
-        FormatTooNew: a newer version made it.
+        VolumeMismatch: the directory holds a different brick.
+        BrickFault: the brick is missing, damaged or read-only.
+        FormatTooNew: the brick was created by a newer version.
     """
     return BrickDirectory(path, check_brick(path, volume, brick))
 
 
 class BrickDirectory:
-    """The port Brick, on a directory. Made by create_brick and open_brick."""
+    """The `Brick` implementation for a local directory, created by create_brick and open_brick."""
 
     def __init__(self, path: Path, superblock: Superblock) -> None:
         self._path = path
         self._superblock = superblock
         self._open = OpenShards()
-        with brick_errors(path, "look at its folder"):
+        with brick_errors(path, "access its directory"):
             self._folder = _folder_id(path)
             self._staging = Staging() if can_go_around(path / SUPERBLOCK) else None
             self._spares = SpareFiles(path / _SPARE)
@@ -80,56 +82,56 @@ class BrickDirectory:
 
     @property
     def id(self) -> BrickId:
-        """The identity in its superblock."""
+        """The brick ID from the superblock."""
         return self._superblock.brick
 
     @property
     def path(self) -> Path:
-        """The folder."""
+        """The brick's directory."""
         return self._path
 
     @property
     def superblock(self) -> Superblock:
-        """What the folder says of itself."""
+        """The brick's superblock."""
         return self._superblock
 
     @property
     def uuid(self) -> bytes:
-        """What tells it from every other folder that was ever given its id."""
+        """The UUID that distinguishes this directory from any other that has had the same brick ID."""
         return self._superblock.uuid
 
     def probe(self) -> None:
-        """See that the folder is still there, and still this brick. Changes nothing. Blocks.
+        """Check that the directory still exists and still holds this brick. Read-only. Blocks.
 
         Raises:
-            BrickFault: it is gone, or cannot be read.
-            VolumeMismatch: another brick lies in its place.
+            BrickFault: the directory is missing or unreadable.
+            VolumeMismatch: the directory now holds a different brick.
         """
         probe_brick(self._path, self._superblock)
-        with brick_errors(self._path, "look into its shard folders"):
+        with brick_errors(self._path, "read its shard directories"):
             found = _folder_id(self._path)
             shards = _folders_in(self._path / SHARDS)
         if found != self._folder:
-            raise BrickFault(f"brick {self._path}: another folder was put in its place; what it holds must be compared")
+            raise BrickFault(f"brick {self._path}: the directory was replaced; its contents must be rechecked")
         if shards < SHARD_FOLDERS:
-            raise BrickFault(f"brick {self._path}: {SHARD_FOLDERS - shards} of its shard folders are gone")
+            raise BrickFault(f"brick {self._path}: {SHARD_FOLDERS - shards} of its shard directories are missing")
 
     def close(self) -> None:
-        """Close the files that are kept open for reading; another read opens them anew."""
+        """Close the cached file descriptors. Later reads reopen the files."""
         self._open.close()
 
     def statistics(self) -> OpenShardsStatistics:
-        """Return an immutable snapshot."""
+        """Return a snapshot of the descriptor cache's statistics."""
         return self._open.statistics()
 
     def write_shard(self, segment: SegmentId, index: ShardIndex, image: Sequence[bytes | memoryview]) -> None:
-        """Store a shard (header page, then body), durable when this returns, its name too. Blocks.
+        """Store a shard (header page, then body). The file and its name are durable on return. Blocks.
 
-        A failure leaves nothing behind. A damaged shard must be removed before it is written anew.
+        A failed write leaves nothing behind. A damaged shard must be removed before it is rewritten.
 
         Raises:
             NoSpace: the device is full.
-            BrickFault: anything else, also that the shard exists.
+            BrickFault: any other failure, including that the shard already exists.
         """
         path = self._file(segment, index)
         with brick_errors(self._path, f"write shard {segment:016x}.{index}"):
@@ -145,29 +147,29 @@ class BrickDirectory:
             create_file(path, image)
 
     def _create_directly(self, path: Path, image: Sequence[bytes | memoryview]) -> bool:
-        """Around the page cache; False: this file system has no such way."""
+        """Write with direct I/O. Return False if the file system does not support it."""
         if self._staging is None:
             return False
         try:
             if not self._spares.write(path, image, self._staging):
                 create_file(path, image, self._staging)
         except OSError as error:
-            if error.errno != errno.EINVAL:  # its blocks are larger than any that is known
+            if error.errno != errno.EINVAL:  # EINVAL: the device needs a larger alignment than is supported
                 raise
             self._staging = None
             return False
         return True
 
     def read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int, *, wait: bool) -> Buffer | None:
-        """Bytes [offset, offset+length) of a shard's body, each block verified against its checksum.
+        """Read bytes [offset, offset+length) of a shard's body, verifying each block's checksum.
 
-        With wait=False: None if the bytes are not in memory (never blocks on the disk).
+        With wait=False, never block on the disk, and return None if the data is not in memory.
 
         Raises:
-            CorruptShard: a checksum, the header or the length is wrong, or it is another shard.
-            ShardMissing: there is no such file.
+            CorruptShard: a checksum, the header or the length is wrong, or the file holds a different shard.
+            ShardMissing: the shard file does not exist.
             BrickFault: the disk failed.
-            FormatTooNew: a newer version wrote it.
+            FormatTooNew: the shard was written by a newer version.
         """
         key = (segment, index)
         try:
@@ -181,13 +183,13 @@ class BrickDirectory:
         except OSError as error:
             raise read_error(self._path, f"read shard {segment:016x}.{index}", error) from error
         except (CorruptShard, FormatTooNew) as error:
-            self._open.drop(key)  # a shard that is mended is another file
+            self._open.drop(key)  # repair replaces the shard with a new file
             raise self._located(segment, index, error) from error
 
     def _read_verified(self, shard: OpenShard, offset: int, length: int, *, wait: bool) -> Buffer | None:
         body_length = shard.header.shard_length
         if not 0 <= offset <= offset + length <= body_length:
-            raise CorruptShard(f"bytes {offset} to {offset + length} are asked for of a body of {body_length}")
+            raise CorruptShard(f"requested bytes {offset} to {offset + length} are outside the {body_length}-byte body")
         start, end = covering_blocks(offset, length, body_length)
         data = self._read_blocks(shard, HEADER_BYTES + start, end - start, wait=wait)
         if data is None:
@@ -198,7 +200,10 @@ class BrickDirectory:
         return memoryview(data)[offset - start : offset - start + length]
 
     def _read_blocks(self, shard: OpenShard, at: int, length: int, *, wait: bool) -> Buffer | None:
-        """A stream goes around the page cache, for its mount's kernel keeps it; one that comes again does not."""
+        """Read whole blocks, using direct I/O for the first sequential pass over a shard.
+
+        The mount's kernel already caches that data. Repeated reads go through the page cache.
+        """
         staging = self._staging
         if staging is not None and _is_first_stream(shard, length):
             return self._stream(staging, shard, at, length) if wait else None
@@ -209,7 +214,10 @@ class BrickDirectory:
         return data
 
     def _stream(self, staging: Staging, shard: OpenShard, at: int, length: int) -> Buffer:
-        """What fails this way is asked of the open file, which says why, or has it though its name is gone."""
+        """Read with direct I/O, falling back to the open descriptor on failure.
+
+        The fallback either reports the real error or succeeds because the file was only unlinked.
+        """
         shard.streamed += length
         with suppress(OSError):
             data = staging.read(self._file(shard.header.segment, shard.header.index), at, length)
@@ -218,9 +226,9 @@ class BrickDirectory:
         return _read(shard.fd, at, length)
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
-        """Fill a buffer, as long as the shard's body, with all of it, verified. Blocks. Raises as read().
+        """Read and verify a shard's entire body into a buffer of exactly that length. Blocks.
 
-        For whoever walks over many shards: those that others keep open stay so.
+        Intended for scans over many shards: it does not evict cached descriptors. Raises as read() does.
         """
         with self._opened(segment, index, "read") as fd:
             page, filled = self._fill_directly(segment, index, body)
@@ -231,7 +239,7 @@ class BrickDirectory:
             verify_blocks(header.checksums, 0, body, header.shard_length)
 
     def _fill_directly(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> tuple[bytes, int]:
-        """The header page, and how many bytes of the body are filled: none, if there is no way around the cache."""
+        """Read with direct I/O; return the header page and the body bytes filled (none if unsupported)."""
         blocks = len(body) - len(body) % DIRECT_BLOCK_BYTES
         staging = self._staging
         if staging is None or blocks < DIRECT_BYTES_MIN or not is_aligned(body):
@@ -245,13 +253,13 @@ class BrickDirectory:
             return b"", 0
 
     def verify_shard(self, segment: SegmentId, index: ShardIndex) -> None:
-        """Read all of a shard and check it, header and every block. Blocks. Raises as read()."""
+        """Read an entire shard and verify its header and every block. Blocks. Raises as read() does."""
         with self._opened(segment, index, "verify") as fd:
             self._verify(fd, segment, index)
 
     @contextmanager
     def _opened(self, segment: SegmentId, index: ShardIndex, purpose: str) -> Iterator[int]:
-        """A file of its own. What goes wrong with it tells where it lies."""
+        """Open a shard with a private descriptor, and add the shard's location to any error."""
         try:
             fd = os.open(self._file(segment, index), os.O_RDONLY | os.O_CLOEXEC)
             try:
@@ -259,46 +267,50 @@ class BrickDirectory:
             finally:
                 os.close(fd)
         except OSError as error:
-            self._open.drop((segment, index))  # a file that is gone would be read on, until the next start
+            self._open.drop((segment, index))  # otherwise a deleted file would stay readable until restart
             raise read_error(self._path, f"{purpose} shard {segment:016x}.{index}", error) from error
         except (CorruptShard, FormatTooNew) as error:
             raise self._located(segment, index, error) from error
 
     def remove_shard(self, segment: SegmentId, index: ShardIndex) -> None:
-        """Delete a shard; one that is not there is no error. Blocks.
+        """Delete a shard. A missing shard is not an error. Blocks.
 
-        A power cut may bring it back: whoever collects garbage meets it again in list_shards.
+        The deletion is not synced. If a power failure undoes it, garbage collection finds the shard again through
+        list_shards.
         """
         path = self._file(segment, index)
         with brick_errors(self._path, f"remove shard {segment:016x}.{index}"):
             if path.is_dir() and not path.is_symlink():
-                shutil.rmtree(path)  # somebody's mistake, which must not keep the shard from coming back
+                shutil.rmtree(path)  # a directory created here by mistake must not block rewriting the shard
             elif self._staging is None or not self._spares.keep(path):
                 path.unlink(missing_ok=True)
         self._open.drop((segment, index))
 
     def set_aside(self, segment: SegmentId, index: ShardIndex) -> bool:
-        """Keep a shard out of sight for a grace; delete it if there is no room for that. Blocks. Raises BrickFault."""
+        """Quarantine a shard for a grace period, or delete it if space is short. Blocks. Raises BrickFault."""
         if not self._strays.keep(self._file(segment, index)):
             self.remove_shard(segment, index)
         self._open.drop((segment, index))
         return True
 
     def list_aside(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        """What was set aside, and may be there yet. Asks no disk."""
+        """List the quarantined shards without disk I/O. Some may have been removed since."""
         named = filter(None, map(_SHARD_NAME.fullmatch, self._strays.names()))
         return ((SegmentId(int(match[1], 16)), ShardIndex(int(match[2]))) for match in named)
 
     def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
-        """Let what was set aside count again, if it is of the segment with this digest. Blocks. Raises BrickFault."""
-        with brick_errors(self._path, f"take back shard {segment:016x}.{index}"):
+        """Restore a quarantined shard if it belongs to the segment with this digest.
+
+        Return whether it was restored. Blocks. Raises BrickFault.
+        """
+        with brick_errors(self._path, f"restore quarantined shard {segment:016x}.{index}"):
             is_back = self._strays.give_back(self._file(segment, index), digest)
         self._open.drop((segment, index))
         return is_back
 
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        """Every shard file here, in no order; files that are none are passed over. Blocks."""
-        shards = os.path.join(self._path, SHARDS)  # text: a Path takes longer to be made than its folder to be listed
+        """List all shards in arbitrary order, skipping other files. Blocks."""
+        shards = os.path.join(self._path, SHARDS)  # a str: building a Path takes longer than listing the directory
         for number in range(SHARD_FOLDERS):
             with brick_errors(self._path, "list its shards"):
                 names = os.listdir(f"{shards}/{shard_directory(number)}")
@@ -308,8 +320,11 @@ class BrickDirectory:
                     yield SegmentId(int(match[1], 16)), ShardIndex(int(match[2]))
 
     def space(self) -> BrickSpace:
-        """Room on the device, which gets back what it cannot spare. Raises BrickFault."""
-        with brick_errors(self._path, "ask for its free space"):
+        """Return the device's capacity and free space. Raises BrickFault.
+
+        Spare and quarantined files are first deleted if they have expired or the device is short of space.
+        """
+        with brick_errors(self._path, "query its free space"):
             self._spares.fit()
             self._strays.expire()
             room = os.statvfs(self._path)
@@ -339,7 +354,7 @@ class BrickDirectory:
                 os.close(fd)
 
     def _verify(self, fd: int, segment: SegmentId, index: ShardIndex) -> None:
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # what the page cache holds says nothing about the disk
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # cached pages say nothing about the state of the disk
         header = self._decode_header(_read(fd, 0, HEADER_BYTES), fd, segment, index)
         for start in range(0, header.shard_length, _VERIFY_BYTES):
             length = min(_VERIFY_BYTES, header.shard_length - start)
@@ -358,22 +373,22 @@ class BrickDirectory:
 
 
 def _is_first_stream(shard: OpenShard, length: int) -> bool:
-    """Whether a read is large, and of a shard that was neither read through nor fetched before."""
+    """Return whether a read is large and its shard has been neither fully streamed nor prefetched."""
     return length >= DIRECT_BYTES_MIN and shard.streamed < shard.header.shard_length and shard.waits < _PREFETCH_AT
 
 
 def _prefetch_if_asked_often(shard: OpenShard) -> None:
-    """Let the kernel fetch all of a shard that was waited for before: small reads come in company."""
+    """Prefetch the whole shard after repeated disk waits, because small reads tend to come in groups."""
     shard.waits += 1
     if shard.waits == _PREFETCH_AT:
         os.posix_fadvise(shard.fd, HEADER_BYTES, 0, os.POSIX_FADV_WILLNEED)
 
 
 def _read(fd: int, offset: int, length: int) -> bytes:
-    """All the bytes. A short count is asked about again: the next answer tells a bad sector from the end.
+    """Read exactly `length` bytes. A short read is retried to distinguish a bad sector from end of file.
 
     Raises:
-        CorruptShard: the file ends before them.
+        CorruptShard: the file is too short.
     """
     data = os.pread(fd, length, offset)
     while len(data) < length:
@@ -385,7 +400,7 @@ def _read(fd: int, offset: int, length: int) -> bytes:
 
 
 def _fill(fd: int, offset: int, buffer: memoryview) -> None:
-    """All the bytes that there is room for. Raises as _read does."""
+    """Fill the whole buffer. Raises as _read does."""
     done = 0
     while done < len(buffer):
         count = os.preadv(fd, [buffer[done:]], offset + done)
@@ -395,7 +410,7 @@ def _fill(fd: int, offset: int, buffer: memoryview) -> None:
 
 
 def _read_cached(fd: int, offset: int, length: int) -> bytearray | None:
-    """All the bytes, or None if some are not in memory."""
+    """Read exactly `length` bytes, or return None if any of them are not in the page cache."""
     buffer = bytearray(length)
     try:
         count = os.preadv(fd, [buffer], offset, os.RWF_NOWAIT)
@@ -407,14 +422,14 @@ def _read_cached(fd: int, offset: int, length: int) -> bytearray | None:
 
 
 def _folders_in(shards: Path) -> int:
-    """By its links where the file system counts them so: a listing gives the interpreter away at each name."""
-    with os.scandir(shards):  # it can still be opened
+    """Count the shard directories, by link count where possible: a listing releases the GIL per entry."""
+    with os.scandir(shards):  # check that it can still be opened
         if shards.stat().st_nlink == _OWN_LINKS + SHARD_FOLDERS:
             return SHARD_FOLDERS
     return len(os.listdir(shards))
 
 
 def _folder_id(path: Path) -> tuple[int, int]:
-    """What tells a folder from a copy of it that was put in its place."""
+    """Return the device and inode numbers, which distinguish a directory from a copy put in its place."""
     found = path.stat()
     return found.st_dev, found.st_ino

@@ -1,7 +1,7 @@
-"""Which brick a folder is: its superblock, kept twice, written once when the brick is made.
+"""Brick identity: the superblock, written in two copies when the brick is created.
 
-Rules: a damaged copy is rewritten from the good one, but nothing is written over a page that a newer version
-sealed. Nothing but an empty folder becomes a brick.
+A damaged copy is rewritten from the intact one, but a page written by a newer version is never overwritten. Only an
+empty directory can become a brick.
 """
 
 import os
@@ -32,21 +32,23 @@ SUPERBLOCK: Final = "superblock"
 _COPIES: Final = (SUPERBLOCK, "superblock.copy")
 _PROBE: Final = "probe"
 _DIRECTORY_MODE: Final = 0o700
-# What an empty disk has, and what a making that was interrupted leaves
+# Entries found on an empty disk or left by an interrupted creation
 _NOT_FOREIGN: Final = frozenset({"lost+found", *(copy + ".new" for copy in _COPIES)})
 
 
 def shard_directory(number: int) -> str:
-    """The name of one of the 256 folders that shards are spread over."""
+    """Return the name of one of the 256 directories over which shards are spread."""
     return f"{number:02x}"
 
 
 def make_brick(path: Path, volume: VolumeId, brick: BrickId) -> None:
-    """Make an absent or empty folder a brick. Doing it again with the same identity finishes it.
+    """Create a brick in a missing or empty directory.
+
+    Calling this again with the same identity completes an interrupted creation.
 
     Raises:
-        VolumeMismatch: the folder is another brick, or holds something else.
-        BrickFault, NoSpace: it cannot be written.
+        VolumeMismatch: the directory holds a different brick or other files.
+        BrickFault, NoSpace: the directory cannot be written.
     """
     with brick_errors(path, "create the brick"):
         make_directories(path)
@@ -65,11 +67,11 @@ def make_brick(path: Path, volume: VolumeId, brick: BrickId) -> None:
 
 
 def check_unused(path: Path) -> None:
-    """See that a folder is absent or empty: it can become a brick. Changes nothing.
+    """Check that a directory is missing or empty, so that it can become a brick. Read-only.
 
     Raises:
-        VolumeMismatch: it is a brick, or holds something else.
-        BrickFault: it cannot be looked into.
+        VolumeMismatch: the directory holds a brick or other files.
+        BrickFault: the directory cannot be listed.
     """
     if not path.exists():
         return
@@ -81,16 +83,18 @@ def check_unused(path: Path) -> None:
 
 def _not_empty(path: Path, names: set[str]) -> VolumeMismatch:
     some = ", ".join(shown_name(os.fsencode(name)) for name in sorted(names)[:3])
-    return VolumeMismatch(f"brick {path}: the folder is not empty (it holds {some}); name an empty or absent folder")
+    return VolumeMismatch(
+        f"brick {path}: the directory is not empty (it contains {some}); specify an empty or new directory"
+    )
 
 
 def check_brick(path: Path, volume: VolumeId, brick: BrickId) -> Superblock:
-    """See that a folder is this brick, and that it can be written.
+    """Check that a directory holds this brick and is writable, and return its superblock.
 
     Raises:
-        VolumeMismatch: it is another brick.
-        BrickFault: it is missing, damaged or read-only.
-        FormatTooNew: a newer version made it.
+        VolumeMismatch: the directory holds a different brick.
+        BrickFault: the brick is missing, damaged or read-only.
+        FormatTooNew: the brick was created by a newer version.
     """
     superblock = load_superblock(path)
     _check_identity(path, superblock, volume, brick)
@@ -100,16 +104,18 @@ def check_brick(path: Path, volume: VolumeId, brick: BrickId) -> Superblock:
 
 
 def probe_brick(path: Path, expected: Superblock) -> None:
-    """See that a folder is still the brick that was opened there; one good copy suffices. Changes nothing.
+    """Check that a directory still holds the brick that was opened there. Read-only.
+
+    One intact copy of the superblock is enough.
 
     Raises:
-        VolumeMismatch: another brick lies in its place.
-        BrickFault: it is gone, or cannot be read.
+        VolumeMismatch: the directory now holds a different brick.
+        BrickFault: the brick is missing or unreadable.
     """
-    with brick_errors(path, "look at its folder"):
+    with brick_errors(path, "access its directory"):
         is_there = (path / SHARDS).is_dir()
     if not is_there:
-        raise BrickFault(f"brick {path}: the folder is gone, or its shards are; mount its disk, or replace the brick")
+        raise BrickFault(f"brick {path}: the directory or its shards are missing; mount its disk or replace the brick")
     problems = []
     for copy in _COPIES:
         try:
@@ -120,13 +126,13 @@ def probe_brick(path: Path, expected: Superblock) -> None:
         if found == expected:
             return
         raise VolumeMismatch(
-            f"brick {path}: {expected} lay here, and now it is another ({found}); mount the right disk"
+            f"brick {path}: expected {expected}, but found a different brick ({found}); mount the correct disk"
         )
-    raise BrickFault(f"brick {path}: no superblock ({'; '.join(problems)}); mount its disk, or replace the brick")
+    raise BrickFault(f"brick {path}: no superblock ({'; '.join(problems)}); mount its disk or replace the brick")
 
 
 def load_superblock(path: Path) -> Superblock:
-    """Read both copies; mend one from the other."""
+    """Read both copies of the superblock, and repair a damaged one from the other."""
     superblock, damaged = examine_superblock(path)
     for copy in damaged:
         _mend(path, copy, superblock)
@@ -134,11 +140,11 @@ def load_superblock(path: Path) -> Superblock:
 
 
 def examine_superblock(path: Path) -> tuple[Superblock, dict[str, str]]:
-    """What the copies say, and what is wrong with one that is damaged, by its name. Changes nothing."""
-    with brick_errors(path, "look at its folder"):  # a dead disk answers even that with an error
+    """Return the superblock and, by file name, the problem with any damaged copy. Read-only."""
+    with brick_errors(path, "access its directory"):  # even stat fails on a dead disk
         is_there = path.is_dir()
     if not is_there:
-        raise BrickFault(f"brick {path}: there is no such folder; mount its disk, or name the folder where it is now")
+        raise BrickFault(f"brick {path}: no such directory; mount its disk or specify the brick's new location")
     good: list[Superblock] = []
     damaged: dict[str, str] = {}
     for copy in _COPIES:
@@ -152,22 +158,20 @@ def examine_superblock(path: Path) -> tuple[Superblock, dict[str, str]]:
             damaged[copy] = str(fault)
         except FormatTooNew as refusal:
             raise FormatTooNew(
-                f"brick {path}: {copy}: {refusal}; use the program that made it, or a newer one"
+                f"brick {path}: {copy}: {refusal}; use the version that created it, or a newer one"
             ) from None
     if not good:
         reasons = "; ".join(f"{copy}: {reason}" for copy, reason in damaged.items())
-        raise BrickFault(
-            f"brick {path}: no superblock ({reasons}); if this is not the brick's disk, mount that one here"
-        )
+        raise BrickFault(f"brick {path}: no superblock ({reasons}); check that the brick's disk is mounted here")
     if good[0] != good[-1]:
         raise VolumeMismatch(
-            f"brick {path}: its superblocks disagree: {good[0]}, and {good[-1]}; restore the right one"
+            f"brick {path}: its superblocks disagree ({good[0]} and {good[-1]}); restore the correct one"
         )
     return good[0], damaged
 
 
 def forget_cached_superblock(path: Path) -> None:
-    """Have both copies read from the disk the next time."""
+    """Drop both copies of the superblock from the page cache, so that the next read hits the disk."""
     for copy in _COPIES:
         forget_cached(path / copy)
 
@@ -182,19 +186,19 @@ def _mend(path: Path, copy: str, superblock: Superblock) -> None:
         with brick_errors(path, f"rewrite {copy}"):
             replace_file(path / copy, encode_superblock(superblock))
     except NoSpace:
-        return  # one good copy suffices, and a full brick must still open
+        return  # one intact copy is enough, and a full brick must still open
 
 
 def _check_identity(path: Path, found: Superblock, volume: VolumeId, brick: BrickId) -> None:
     if (found.volume, found.brick) != (volume, brick):
         raise VolumeMismatch(
-            f"brick {path}: this is {found}, but brick {brick} of volume {volume.hex()} belongs here; "
-            "mount the right disk, or name the right folder"
+            f"brick {path}: found {found}, but expected brick {brick} of volume {volume.hex()}; mount the correct "
+            "disk or specify the correct directory"
         )
 
 
 def _probe(path: Path) -> None:
-    probe = path / f"{_PROBE}.{secrets.token_hex(8)}"  # its own: two may open the brick at once
+    probe = path / f"{_PROBE}.{secrets.token_hex(8)}"  # unique name: the brick may be opened concurrently
     try:
         with brick_errors(path, "write to it"):
             for left in path.glob(f"{_PROBE}*"):
@@ -202,16 +206,16 @@ def _probe(path: Path) -> None:
             create_file(probe, [b"written at opening, to see that the brick is writable"])
             probe.unlink(missing_ok=True)
     except NoSpace:
-        return  # a full brick must open: else nothing could be removed from it
+        return  # a full brick must open, or nothing could be deleted from it
 
 
 def _make_shard_directories(path: Path) -> None:
     shards = path / SHARDS
-    with brick_errors(path, "create its shard folders"):
+    with brick_errors(path, "create its shard directories"):
         wanted = {shard_directory(number) for number in range(SHARD_FOLDERS)}
         make_directories(shards)
         missing = wanted.difference(os.listdir(shards))
         for name in missing:
-            (shards / name).mkdir(mode=_DIRECTORY_MODE, exist_ok=True)  # who opens it meanwhile makes them, too
+            (shards / name).mkdir(mode=_DIRECTORY_MODE, exist_ok=True)  # a concurrent open may create them too
         if missing:
             sync_directory(shards)

@@ -1,7 +1,7 @@
-"""Where the bricks of this node are, and changing it: the identity in the data folder, and its mirrors.
+"""The locations of this node's bricks, as recorded in the data directory's identity and its mirrors.
 
-Rules: a folder is a brick before the identity names it. A change is whole or did not happen. These block, and
-belong to one caller at a time.
+A directory is initialized as a brick before the identity refers to it, and each change is atomic. All methods block and
+must not be called concurrently.
 """
 
 import os
@@ -20,7 +20,7 @@ from dwd.model.ids import BrickId
 
 
 class BrickPlaces:
-    """The bricks that the identity of a data folder lists."""
+    """The bricks listed in a data directory's identity."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class BrickPlaces:
         *,
         witness: bool = False,
     ) -> None:
-        """`changed` is called when a new identity is in place."""
+        """Manage the bricks in `identity`, calling `changed` after each new identity is stored."""
         self._folder = folder
         self._identity = identity
         self._changed = changed
@@ -38,50 +38,50 @@ class BrickPlaces:
 
     @property
     def identity(self) -> VolumeIdentity:
-        """As it stands now."""
+        """The current identity."""
         return self._identity
 
     def path(self, id_: BrickId) -> Path:
-        """A brick's folder. Raises BadConfig: there is no such brick here."""
+        """Return a brick's directory. Raises BadConfig if this node has no such brick."""
         return self._folder.brick(self._place(id_).path)
 
     def check_addition(self, path: Path) -> None:
-        """Refuse a folder that add_place() would, and change nothing."""
+        """Raise if add_place() would reject this directory. Changes nothing."""
         self._check_free(path)
         check_unused(path)
 
     def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
-        """Make an absent or empty folder a brick, under an id that no brick of the volume ever had.
+        """Create a brick in a missing or empty directory, with an ID that the volume has never used.
 
         Raises:
-            BadConfig: the id or the folder is in use, or the folder that it is to be in is absent.
-            VolumeMismatch: the folder is a brick already, or holds something else.
-            BrickFault, NoSpace: it cannot be written.
+            BadConfig: the ID or the directory is in use, or the parent directory is missing.
+            VolumeMismatch: the directory already holds a brick or other files.
+            BrickFault, NoSpace: the directory cannot be written.
         """
         if any(place.id == id_ for place in self._identity.bricks):
-            raise BadConfig(f"there is a brick {id_} already")
+            raise BadConfig(f"brick {id_} already exists")
         self._check_free(path)
         return self._make(path, id_, self._identity.bricks)
 
     def check_replacement(self, id_: BrickId, path: Path) -> None:
-        """Refuse what replace_place() would, and change nothing."""
+        """Raise if replace_place() would reject these arguments. Changes nothing."""
         self._check_free(path, unless=self._place(id_))
         check_unused(path)
 
     def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
-        """Let a brick be in another folder, absent or empty, from which nothing can be read yet.
+        """Recreate a brick, initially without shards, in a missing or empty directory.
 
         Raises:
-            BadConfig: there is no such brick, or the folder is another's, or that which it is to be in is absent.
-            VolumeMismatch: the folder is a brick already, or holds something else.
-            BrickFault, NoSpace: it cannot be written.
+            BadConfig: there is no such brick, the directory belongs to another brick, or its parent is missing.
+            VolumeMismatch: the directory already holds a brick or other files.
+            BrickFault, NoSpace: the directory cannot be written.
         """
         before = self._place(id_)
         self._check_free(path, unless=before)
         return self._make(path, id_, tuple(place for place in self._identity.bricks if place.id != id_))
 
     def drop_place(self, id_: BrickId) -> None:
-        """List a brick no longer; its folder stays as it is. Raises BadConfig: there is no such brick."""
+        """Remove a brick from the identity, leaving its directory untouched. Raises BadConfig if unknown."""
         self._place(id_)
         self._put(tuple(place for place in self._identity.bricks if place.id != id_))
 
@@ -100,7 +100,7 @@ class BrickPlaces:
         self._changed(identity)
 
     def _written(self, path: Path) -> str:
-        """Below the data folder a path is relative: the folder may be moved."""
+        """Return the path to store: relative if inside the data directory, so that the latter can be moved."""
         here = self._folder.path
         return written_path(str(path.relative_to(here) if path.is_relative_to(here) else path))
 
@@ -109,29 +109,27 @@ class BrickPlaces:
             if place.id == id_:
                 return place
         known = ", ".join(str(place.id) for place in self._identity.bricks)
-        raise BadConfig(f"there is no brick {id_}; there are {known}")
+        raise BadConfig(f"there is no brick {id_}; this node's bricks are: {known}")
 
     def _check_free(self, path: Path, unless: BrickPlace | None = None) -> None:
-        """A brick shares its fate with nothing else of ours: no other brick, no metadata, no mount."""
+        """Check that the path does not overlap another brick, the metadata or a dwfs mount."""
         if self._witness:
-            raise BadConfig(f"this node is a witness, and has no bricks: add {path} on another node")
+            raise BadConfig(f"this node is a witness and cannot have bricks; add {path} on another node")
         if is_on_mount(os.fsencode(path)):
-            raise BadConfig(f"{path} is on a mount of dwfs itself: name a folder of a disk")
+            raise BadConfig(f"{path} is on a dwfs mount; specify a directory on a disk")
         real, data = path.resolve(), self._folder.path.resolve()
-        if not (real.parent.is_dir() or real.is_relative_to(data)):  # else a disk that is not mounted is not noticed
+        if not (real.parent.is_dir() or real.is_relative_to(data)):  # otherwise an unmounted disk goes unnoticed
             raise BadConfig(
-                f"{path}: there is no folder {path.parent}: mount the disk that belongs there, or make the folder"
+                f"{path}: the parent directory {path.parent} does not exist; mount its disk or create the directory"
             )
         for place in self._identity.bricks:
             other = self._folder.brick(place.path).resolve()
             if place != unless and other == real:
-                raise BadConfig(f"{path} is brick {place.id} already")
+                raise BadConfig(f"{path} is already brick {place.id}")
             if other != real and (real.is_relative_to(other) or other.is_relative_to(real)):
-                raise BadConfig(
-                    f"{path} and brick {place.id} ({other}) lie one in the other and would be lost together"
-                )
+                raise BadConfig(f"{path} and brick {place.id} ({other}) are nested and would be lost together")
         for ours in (self._folder.wal, self._folder.store.parent):
             if real.is_relative_to(ours.resolve()):
-                raise BadConfig(f"{path} is within the metadata of the volume: name another folder")
+                raise BadConfig(f"{path} is inside the volume's metadata; specify another directory")
         if data.is_relative_to(real):
-            raise BadConfig(f"{path} holds the data folder: name another folder")
+            raise BadConfig(f"{path} contains the data directory; specify another directory")

@@ -1,4 +1,4 @@
-"""Open a file only if the kernel knows its name by heart: openat2 with RESOLVE_CACHED, never waiting for a disk."""
+"""Non-blocking open: openat2 with RESOLVE_CACHED, which succeeds only if the path is in the dentry cache."""
 
 import ctypes
 import errno
@@ -8,19 +8,19 @@ import struct
 from pathlib import Path
 from typing import Final
 
-_SYS_OPENAT2: Final = 437  # on every architecture
+_SYS_OPENAT2: Final = 437  # the same on every architecture
 _AT_FDCWD: Final = -100
 _RESOLVE_CACHED: Final = 0x20
 _HOW: Final = struct.pack("=QQQ", os.O_RDONLY | os.O_CLOEXEC, 0, _RESOLVE_CACHED)
-# Not cached, or a kernel before 5.12, or a sandbox that does not know the call
+# The path is not cached, the kernel is older than 5.12, or a sandbox blocks the system call
 _CANNOT_SAY: Final = frozenset({errno.EAGAIN, errno.ENOSYS, errno.EINVAL, errno.EPERM})
 
 
 def open_cached(path: Path) -> int | None:
-    """A descriptor for reading, or None if that might have to wait.
+    """Open a file for reading and return its descriptor, or None if opening it might block.
 
     Raises:
-        OSError: the file cannot be opened, which is known without waiting.
+        OSError: the kernel can tell without blocking that the file cannot be opened.
     """
     fd: int = _libc().syscall(_SYS_OPENAT2, _AT_FDCWD, os.fsencode(path), _HOW, len(_HOW))
     if fd >= 0:

@@ -1,7 +1,8 @@
-"""The cluster's own certificates: an authority, and one certificate for each node (X.509, EC P-256).
+"""The cluster's certificate authority (CA) and node certificates (X.509, EC P-256).
 
-Rules: a node's certificate names it in one URI, dwfs://VOLUME/node/NUMBER, and nothing else of it counts. It is valid
-from a day before it was issued, because clocks differ, for 90 days; the authority for as long as the volume may live.
+A node certificate identifies its node by a single URI, dwfs://VOLUME/node/NUMBER; no other field is used for identity.
+It is valid for 90 days and is backdated by one day to allow for clock skew. The CA is valid for the lifetime of the
+volume.
 """
 
 import datetime as dt
@@ -27,7 +28,7 @@ from dwd.model.errors import BadRequest, CorruptIdentity, NotTrusted
 from dwd.model.ids import NodeId, VolumeId
 
 NODE_DAYS: Final = 90
-_RENEW_DAYS: Final = NODE_DAYS // 3  # left
+_RENEW_DAYS: Final = NODE_DAYS // 3  # renew when this many days remain
 SERVER_NAME: Final = "dwfs-metrics"
 _AUTHORITY_DAYS: Final = 36_500
 _CLOCKS_DIFFER: Final = dt.timedelta(days=1)
@@ -39,7 +40,7 @@ _UNREADABLE: Final = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidV
 
 @attrs.frozen
 class Authority:
-    """What signs the nodes' certificates."""
+    """A certificate authority: its certificate and private key."""
 
     certificate: bytes  # PEM
     key: bytes = attrs.field(repr=False)  # PEM
@@ -47,20 +48,20 @@ class Authority:
 
 @attrs.frozen
 class Certified:
-    """What a certificate says."""
+    """The identity and expiry time stated in a node certificate."""
 
     volume: VolumeId
     node: NodeId
-    ends_ns: int  # since 1970
+    ends_ns: int  # since the Unix epoch
 
 
 def make_key() -> bytes:
-    """A new private key (PEM)."""
+    """Generate a private key (PEM)."""
     return _private(ec.generate_private_key(_CURVE()))
 
 
 def make_authority(volume: VolumeId, now_ns: int) -> Authority:
-    """An authority that nobody else has."""
+    """Generate a new self-signed CA for a volume."""
     key = ec.generate_private_key(_CURVE())
     name = _authority_name(volume)
     made = (
@@ -74,28 +75,28 @@ def make_authority(volume: VolumeId, now_ns: int) -> Authority:
 
 
 def make_request(key: bytes) -> bytes:
-    """Ask for a certificate for this key (PEM): whom it is for, the issuer says."""
+    """Create a certificate signing request (CSR, PEM) for this key. The issuer decides the identity."""
     private = _load_key(key)
     builder = x509.CertificateSigningRequestBuilder().subject_name(_subject("node"))
     return builder.sign(private, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
 def key_of(csr: bytes) -> bytes:
-    """BLAKE3 of the public key in a request: who asks again after a lost reply is known by it.
+    """Return the BLAKE3 hash of a CSR's public key, which identifies a retry after a lost reply.
 
     Raises:
-        BadRequest: it is no request of ours.
+        BadRequest: the CSR is invalid.
     """
     found = _load_request(csr)
     return blake3(found.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
 
 
 def issue(authority: Authority, csr: bytes, volume: VolumeId, node: NodeId, now_ns: int) -> bytes:
-    """A certificate (PEM) for a node.
+    """Issue a certificate (PEM) for a node.
 
     Raises:
-        BadRequest: that is no request of ours.
-        CorruptIdentity: the authority's own files cannot be read.
+        BadRequest: the CSR is invalid.
+        CorruptIdentity: the CA's certificate or key cannot be read.
     """
     public = _load_request(csr)
     issuer, key = _load_certificate(authority.certificate), _load_key(authority.key)
@@ -117,9 +118,10 @@ def issue(authority: Authority, csr: bytes, volume: VolumeId, node: NodeId, now_
 def issue_metrics(
     authority: Authority, volume: VolumeId, now_ns: int, days: int, *, server_name: str | None
 ) -> tuple[bytes, bytes]:
-    """A certificate (PEM) and its key for who reads figures; with a `server_name`, for who serves them.
+    """Issue a certificate and key (PEM) for a metrics client, or for a server if `server_name` is given.
 
-    It names no node, so no node takes it for another's. Raises CorruptIdentity: the authority's files cannot be read.
+    The certificate names no node, so it is never accepted as a node certificate. Raises CorruptIdentity if the CA's
+    certificate or key cannot be read.
     """
     issuer, key = _load_certificate(authority.certificate), _load_key(authority.key)
     private = ec.generate_private_key(_CURVE())
@@ -141,7 +143,7 @@ def issue_metrics(
 
 
 def may_read_metrics(der: bytes | None, volume: VolumeId) -> bool:
-    """Whether a certificate, whose signature has been verified, is for reading the figures of a volume."""
+    """Return whether a certificate with an already verified signature may read this volume's metrics."""
     if der is None:
         return False
     try:
@@ -157,20 +159,20 @@ def _metrics_name(volume: VolumeId) -> str:
 
 
 def check_authority(authority: Authority, volume: VolumeId) -> None:
-    """Whether it may sign for the nodes of a volume. Raises BadRequest."""
+    """Check that this is a CA of the volume and that its key matches. Raises BadRequest."""
     try:
         found = _load_certificate(authority.certificate)
         constraints = found.extensions.get_extension_for_class(x509.BasicConstraints).value
         is_ours = constraints.ca and found.subject == _authority_name(volume)
         is_whole = belong_together(authority.certificate, authority.key)
     except (*_UNREADABLE, CorruptIdentity, x509.ExtensionNotFound, x509.DuplicateExtension) as error:
-        raise BadRequest(f"not an authority: {error}") from error
+        raise BadRequest(f"not a valid certificate authority: {error}") from error
     if not (is_ours and is_whole):
-        raise BadRequest("not an authority of this volume, with its key")
+        raise BadRequest("the certificate authority does not belong to this volume, or its key does not match")
 
 
 def each_of(pem: bytes) -> tuple[bytes, ...]:
-    """The certificates of a file, one or more, each as PEM. Raises CorruptIdentity."""
+    """Split a bundle of one or more certificates into individual PEM blocks. Raises CorruptIdentity."""
     try:
         return tuple(one.public_bytes(Encoding.PEM) for one in x509.load_pem_x509_certificates(pem))
     except _UNREADABLE as error:
@@ -178,13 +180,13 @@ def each_of(pem: bytes) -> tuple[bytes, ...]:
 
 
 def taken_apart(pem: bytes) -> Authority:
-    """An authority of which certificate and key stand in one file. Raises CorruptIdentity."""
+    """Parse a CA from a file that holds both its certificate and its key. Raises CorruptIdentity."""
     key = pem[max(pem.find(_PRIVATE), 0) :]
     return Authority(each_of(pem)[0], _private(_load_key(key)))
 
 
 def is_issued_by(der: bytes, authority: bytes) -> bool:
-    """Whether an authority (PEM) has signed a certificate. Raises CorruptIdentity: the authority's cannot be read."""
+    """Return whether a CA (PEM) signed a certificate (DER). Raises CorruptIdentity if the CA is unreadable."""
     try:
         x509.load_der_x509_certificate(der).verify_directly_issued_by(_load_certificate(authority))
     except (*_UNREADABLE, InvalidSignature):
@@ -193,50 +195,52 @@ def is_issued_by(der: bytes, authority: bytes) -> bool:
 
 
 def der_of(certificate: bytes) -> bytes:
-    """The certificate of a file, as TLS shows it. Raises CorruptIdentity."""
+    """Convert a certificate from PEM to DER, the form that TLS presents. Raises CorruptIdentity."""
     return _load_certificate(certificate).public_bytes(Encoding.DER)
 
 
 def fingerprint(certificate: bytes) -> bytes:
-    """SHA-256 of a certificate (PEM), as openssl shows it. Raises CorruptIdentity: it cannot be read."""
+    """Return a PEM certificate's SHA-256 fingerprint, as openssl computes it. Raises CorruptIdentity."""
     return _load_certificate(certificate).fingerprint(hashes.SHA256())
 
 
 def certified(der: bytes) -> Certified:
-    """What a certificate says whose signature has been verified.
+    """Return the identity in a certificate (DER) whose signature has already been verified.
 
     Raises:
-        NotTrusted: it is no node's.
+        NotTrusted: it is not a node certificate.
     """
     try:
         found = x509.load_der_x509_certificate(der)
         names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     except (*_UNREADABLE, x509.ExtensionNotFound, x509.DuplicateExtension) as error:
-        raise NotTrusted(f"the certificate is no node's: {error}") from error
+        raise NotTrusted(f"not a node certificate: {error}") from error
     match = _NAME.fullmatch(uris[0]) if len(uris) == 1 else None
     if match is None:
-        raise NotTrusted(f"the certificate is no node's: it names {uris}")
+        raise NotTrusted(f"not a node certificate: it names {uris}")
     return Certified(VolumeId(bytes.fromhex(match[1])), NodeId(int(match[2])), _ns(found.not_valid_after_utc))
 
 
 def certified_pem(certificate: bytes) -> Certified:
-    """As certified(), of a file's content. Raises NotTrusted, CorruptIdentity."""
+    """Like certified(), but for a PEM certificate. Raises NotTrusted, CorruptIdentity."""
     return certified(der_of(certificate))
 
 
 def renewal_due(certificate: bytes, now_ns: int) -> bool:
-    """Whether a third of a certificate's time is left, or less; or a clock that was ahead made it, and nobody takes it.
+    """Return whether a certificate has at most a third of its lifetime left, or is not yet valid.
+
+    A certificate is not yet valid, and is rejected by peers, if the issuer's clock was ahead.
 
     Raises:
-        CorruptIdentity: it cannot be read.
+        CorruptIdentity: the certificate cannot be read.
     """
     found, now = _load_certificate(certificate), _time(now_ns)
     return now < found.not_valid_before_utc or found.not_valid_after_utc - now <= dt.timedelta(days=_RENEW_DAYS)
 
 
 def belong_together(certificate: bytes, key: bytes) -> bool:
-    """Whether a certificate is for a key. Raises CorruptIdentity: one of them cannot be read."""
+    """Return whether a certificate matches a private key. Raises CorruptIdentity if either is unreadable."""
     return _load_certificate(certificate).public_key() == _load_key(key).public_key()
 
 
@@ -295,7 +299,7 @@ def _load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     except _UNREADABLE as error:
         raise CorruptIdentity(f"a private key cannot be read: {error}") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CorruptIdentity("a private key is of another kind than EC")
+        raise CorruptIdentity("a private key is not an EC key")
     return key
 
 
@@ -307,13 +311,13 @@ def _load_certificate(pem: bytes) -> x509.Certificate:
 
 
 def _load_request(pem: bytes) -> ec.EllipticCurvePublicKey:
-    """The public key of a request that is signed with it."""
+    """Verify a CSR's self-signature and return its public key."""
     try:
         request = x509.load_pem_x509_csr(pem)
         sound = request.is_signature_valid
         public = request.public_key()
     except (*_UNREADABLE, InvalidSignature) as error:
-        raise BadRequest(f"not a request for a certificate: {error}") from error
+        raise BadRequest(f"invalid certificate signing request: {error}") from error
     if not sound or not isinstance(public, ec.EllipticCurvePublicKey) or not isinstance(public.curve, _CURVE):
-        raise BadRequest("not a request for a certificate: it is not signed with an EC P-256 key of its own")
+        raise BadRequest("invalid certificate signing request: it is not self-signed with an EC P-256 key")
     return public

@@ -1,4 +1,4 @@
-"""The files of DATA/cluster that hold certificates and keys, and what is said when one of them cannot be used."""
+"""Names of the certificate and key files in DATA/cluster, and error translation for them."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,16 +8,16 @@ from typing import Final
 from dwd.adapters.durable_files import read_small
 from dwd.model.errors import CorruptIdentity, FormatTooNew, StoreFailed
 
-CA: Final = "ca.pem"  # certificates of the authorities that count; the first signs
-CA_KEY: Final = "ca.key"  # of the first
-CA_NEXT: Final = "next.pem"  # certificate and key of an authority that is to come
+CA: Final = "ca.pem"  # certificates of the trusted CAs; the first is the signing CA
+CA_KEY: Final = "ca.key"  # key of the signing CA
+CA_NEXT: Final = "next.pem"  # certificate and key of the next CA, during a rotation
 NODE: Final = "node.pem"
 NODE_KEY: Final = "node.key"
 
 
 @contextmanager
 def storing(path: Path) -> Iterator[None]:
-    """What cannot be written names the file."""
+    """Convert an OSError in the block to a StoreFailed that names the file."""
     try:
         yield
     except OSError as error:
@@ -26,14 +26,16 @@ def storing(path: Path) -> Iterator[None]:
 
 @contextmanager
 def reading(path: Path) -> Iterator[bytes]:
-    """The content of a file; what is wrong with it names it."""
+    """Yield a file's content, and add the file's path to any error raised in the block."""
     try:
         yield read_small(path)
     except OSError as error:
-        raise CorruptIdentity(f"{path}: {error.strerror}; restore the folder from a backup, or join anew") from error
+        raise CorruptIdentity(
+            f"{path}: {error.strerror}; restore the directory from a backup, or rejoin the cluster"
+        ) from error
     except CorruptIdentity as fault:
         raise CorruptIdentity(
-            f"{path}: {fault}; restore it from a backup, or join anew with an empty folder"
+            f"{path}: {fault}; restore it from a backup, or rejoin the cluster with an empty data directory"
         ) from fault
     except FormatTooNew as refusal:
         raise FormatTooNew(f"{path}: {refusal}") from refusal

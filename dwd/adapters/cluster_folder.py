@@ -1,15 +1,15 @@
-"""DATA/cluster: what makes a node one of a cluster: its certificates, its settings, and whom it knows.
+"""DATA/cluster: a cluster node's certificates, settings and known peer addresses.
 
-ca.pem        the certificates of the cluster's authorities: while one takes the other's place there are two
-ca.key        the key of the first; a witness has none
-next.pem      certificate and key of one that is to come (authority_files.py)
-node.pem      this node's certificate
-node.key      its key, which stays the same
-node          its settings (dwd.codec.node_settings)
-addresses     what it last knew of the members (dwd.codec.known_addresses)
+    ca.pem       certificates of the cluster's CAs; there are two during a rotation
+    ca.key       key of the first CA; absent on a witness
+    next.pem     certificate and key of the next CA (dwd.adapters.authority_files)
+    node.pem     this node's certificate
+    node.key     this node's key, which never changes
+    node         this node's settings (dwd.codec.node_settings)
+    addresses    last known member addresses (dwd.codec.known_addresses)
 
-Rules: the folder appears whole, by one rename from DATA/cluster.new; a file in it is replaced whole. The key of a node
-that joins is there before it asks, so that one that was interrupted asks again as the same.
+The directory is created atomically by renaming DATA/cluster.new, and each file in it is replaced atomically. A joining
+node stores its key before it sends the join request, so an interrupted join is retried with the same identity.
 """
 
 import os
@@ -36,22 +36,22 @@ _SETTINGS, _ADDRESSES = "node", "addresses"
 
 
 class ClusterFolder:
-    """The folder, which may not be there yet."""
+    """The DATA/cluster directory, which may not exist yet."""
 
     def __init__(self, data: Path) -> None:
-        """`data`: the data folder."""
+        """Use the cluster directory inside the data directory `data`."""
         self.path: Final = data / CLUSTER
         self._new: Final = data / CLUSTER_NEW
 
     @property
     def exists(self) -> bool:
-        """Whether this node is one of a cluster, or was about to be its first."""
+        """Whether this node belongs to a cluster, or has begun to found one."""
         return self.path.is_dir()
 
-    # -- Making it -----------------------------------------------------------------------------------------------------
+    # -- Creation ------------------------------------------------------------------------------------------------------
 
     def begin(self, volume: VolumeId, node: NodeId, settings: NodeSettings, clock: WallClock) -> None:
-        """Make the folder of a cluster's first node, with an authority of its own. Raises StoreFailed."""
+        """Create the directory for a cluster's first node, with a new CA. Raises StoreFailed."""
         authority = certificates.make_authority(volume, clock.now_ns())
         key = certificates.make_key()
         certificate = certificates.issue(authority, certificates.make_request(key), volume, node, clock.now_ns())
@@ -69,7 +69,7 @@ class ClusterFolder:
         )
 
     def joining_request(self) -> bytes:
-        """The request (PEM) with which this node joins: always for the same key. Raises StoreFailed."""
+        """Return the CSR (PEM) for joining a cluster, always for the same key. Raises StoreFailed."""
         path = self._new / NODE_KEY
         with storing(path):
             make_directories(self._new)
@@ -78,7 +78,7 @@ class ClusterFolder:
             return certificates.make_request(read_small(path))
 
     def adopt(self, accepted: JoinAccepted, settings: NodeSettings) -> None:
-        """Make the folder of a node whose joining_request() was accepted. Raises StoreFailed."""
+        """Create the directory for a node whose joining_request() was accepted. Raises StoreFailed."""
         files = {
             CA: accepted.authority,
             NODE: accepted.certificate,
@@ -95,29 +95,29 @@ class ClusterFolder:
             os.rename(self._new, self.path)
             sync_directory(self.path.parent)
 
-    # -- What is in it -------------------------------------------------------------------------------------------------
+    # -- Contents ------------------------------------------------------------------------------------------------------
 
     def credentials(self) -> Credentials:
-        """What this node shows others. Raises CorruptIdentity, NotTrusted."""
+        """Load this node's TLS credentials. Raises CorruptIdentity, NotTrusted."""
         return Credentials(self.path / CA, self.path / NODE, self.path / NODE_KEY)
 
     def settings(self) -> NodeSettings:
-        """What it was called and told. Raises CorruptIdentity, FormatTooNew."""
+        """Read this node's settings. Raises CorruptIdentity, FormatTooNew."""
         with reading(self.path / _SETTINGS) as raw:
             return decode_settings(raw)
 
     def put_settings(self, settings: NodeSettings) -> None:
-        """Change them, durably. Raises StoreFailed."""
+        """Durably replace this node's settings. Raises StoreFailed."""
         with storing(self.path / _SETTINGS):
             replace_file(self.path / _SETTINGS, encode_settings(settings))
 
     def addresses(self) -> dict[NodeId, str]:
-        """Whom it last knew. Raises CorruptIdentity, FormatTooNew."""
+        """Read the last known member addresses. Raises CorruptIdentity, FormatTooNew."""
         with reading(self.path / _ADDRESSES) as raw:
             return dict(decode_addresses(raw).addresses)
 
     def put_addresses(self, addresses: Mapping[NodeId, str]) -> None:
-        """Remember them, durably; costs nothing when they are the same. Raises StoreFailed."""
+        """Durably store the member addresses, skipping the write if they are unchanged. Raises StoreFailed."""
         path, content = self.path / _ADDRESSES, encode_addresses(KnownAddresses(tuple(sorted(addresses.items()))))
         with storing(path):
             if read_small(path) != content:
@@ -125,32 +125,37 @@ class ClusterFolder:
 
     @property
     def authorities(self) -> AuthorityFiles:
-        """Which authorities count."""
+        """The files that record the trusted CAs."""
         return AuthorityFiles(self.path)
 
     def issuer(self, volume: VolumeId, clock: WallClock) -> Issuer:
-        """The authority, as far as this node has it. Raises CorruptIdentity."""
+        """Return an issuer for the signing CA, which has no key on a witness. Raises CorruptIdentity."""
         return Issuer(volume, self.authorities, clock)
 
     # -- Renewal -------------------------------------------------------------------------------------------------------
 
     def renewal_request(self, clock: WallClock) -> bytes | None:
-        """A request (PEM) for a new certificate, if it is time for one. Raises CorruptIdentity."""
+        """Return a CSR (PEM) if the node certificate is due for renewal, else None. Raises CorruptIdentity."""
         with reading(self.path / NODE) as certificate:
             due = certificates.renewal_due(certificate, clock.now_ns())
         return self.new_request() if due else None
 
     def new_request(self) -> bytes:
-        """A request (PEM) for a new certificate. Raises CorruptIdentity."""
+        """Return a CSR (PEM) for a new node certificate. Raises CorruptIdentity."""
         with reading(self.path / NODE_KEY) as key:
             return certificates.make_request(key)
 
     def renew(self, certificate: bytes) -> None:
-        """Put a new certificate in the place of the old one. Raises CorruptIdentity: it is not for us; StoreFailed."""
+        """Replace the node certificate.
+
+        Raises:
+            CorruptIdentity: the new certificate is for a different key or node.
+            StoreFailed: it cannot be written.
+        """
         with reading(self.path / NODE_KEY) as key, reading(self.path / NODE) as old:
             if not certificates.belong_together(certificate, key):
-                raise CorruptIdentity("the certificate that was issued is not for this node's key")
+                raise CorruptIdentity("the issued certificate does not match this node's key")
             if certificates.certified_pem(certificate).node != certificates.certified_pem(old).node:
-                raise CorruptIdentity("the certificate that was issued is for another node")
+                raise CorruptIdentity("the issued certificate is for a different node")
         with storing(self.path / NODE):
             replace_file(self.path / NODE, certificate)

@@ -1,6 +1,6 @@
-"""A copy of a store that leaves the disk to others: so many bytes a second, each few of them synced at once.
+"""Throttle for state store copies: limits the copy rate and syncs every few megabytes.
 
-Without it the log's syncs wait behind whatever the copy has left in the page cache (measured: docs/PERFORMANCE.md).
+Without it, WAL syncs wait behind the dirty pages that the copy leaves in the page cache.
 """
 
 import os
@@ -13,14 +13,14 @@ from dwd.model.units import MIB
 
 BYTES_PER_S: Final = 32 * MIB
 SYNC_BYTES: Final = 4 * MIB
-STEPS: Final = 2000  # of SQLite's machine between two looks: some hundred kilobytes of a copy
+STEPS: Final = 2000  # SQLite VM instructions between progress callbacks: a few hundred kilobytes of a copy
 
 
 class CopyPace:
-    """Of one copy. SQLite calls it while it works (Connection.set_progress_handler)."""
+    """The throttle for one copy, used as SQLite's progress handler (Connection.set_progress_handler)."""
 
     def __init__(self, target: Path, is_over: Callable[[], bool], bytes_per_s: float = BYTES_PER_S) -> None:
-        """`is_over`: nobody wants the copy any more; it fails then."""
+        """Throttle writes to `target`. The copy is aborted once `is_over` returns True."""
         self._target = target
         self._is_over = is_over
         self._bytes_per_s = bytes_per_s
@@ -28,7 +28,7 @@ class CopyPace:
         self._synced = 0
 
     def __call__(self) -> bool:
-        """Sync what has been written, and wait if that was too quick; whether the copy is to end."""
+        """Sync the data written so far and sleep to hold the rate. Return whether to abort the copy."""
         size = self._target.stat().st_size if self._target.exists() else 0
         if size - self._synced >= SYNC_BYTES and not self._is_over():
             self._sync()

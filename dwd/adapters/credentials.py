@@ -1,11 +1,12 @@
-"""What a node shows other nodes, and what it wants to see of them: TLS 1.3, certificates of the cluster's authority.
+"""A node's TLS credentials: mutual TLS 1.3 with certificates from the cluster's certificate authority (CA).
 
-Rules: who dials shows a certificate, checks that of the other end, and that it names the node that was dialled. Who
-listens checks what it is shown; a connection without any is for joining only, and the gateway sees to that.
+The client presents its certificate, verifies the server's, and checks that it names the intended node. The server
+verifies any certificate that is presented. A connection without one may only be used to join, which the gateway
+enforces.
 
-Nodes of other regions come to the same port and ask for REGIONS_NAME (TLS's server name). For such a connection only
-the authorities of other regions count, and for any other only our own: so no certificate of another region ever passes
-for one of a node of ours, whatever it says, and none of ours for another region's.
+Nodes of remote regions connect to the same port and request the TLS server name REGIONS_NAME. Such connections trust
+only the CAs of remote regions, and all others trust only the local CA. A remote region's certificate therefore never
+passes as a local node's, whatever it claims, and vice versa.
 """
 
 import ssl
@@ -19,31 +20,31 @@ from dwd.model.errors import CorruptIdentity, NotTrusted, ShutOut
 from dwd.model.ids import NodeId, VolumeId
 
 _CHANGED: Final = (
-    "; a node that was removed before the cluster's authority was changed (`dwd ca rotate`) joins anew, with an empty "
-    "folder"
+    "; a node that was removed before the cluster's CA was rotated (`dwd ca rotate`) must rejoin with an empty "
+    "data directory"
 )
-_UNKNOWN: Final = " (this one was removed there, or is not known there yet)"
+_UNKNOWN: Final = " (this region was removed there, or has not been added there yet)"
 REGIONS_NAME: Final = "regions.dwfs"
 _ContextT = TypeVar("_ContextT", bound=ssl.SSLContext)
 
 
 class _RegionsContext(ssl.SSLContext):
-    """For connections of other regions; a connection is known by it."""
+    """The server context for connections from remote regions, which are recognized by this type."""
 
 
 class Credentials:
-    """The certificates of a node, as its files have them: see reload()."""
+    """A node's certificates and TLS contexts, loaded from files. See reload()."""
 
-    server_name: str | None = None  # to ask for when dialling
+    server_name: str | None = None  # the TLS server name to request when connecting
 
     def __init__(self, authority: Path, certificate: Path, key: Path) -> None:
-        """Read the files. Raises CorruptIdentity, NotTrusted: they are not what they should be."""
+        """Load the files. Raises CorruptIdentity or NotTrusted if they are invalid."""
         self.files: Final = (authority, certificate, key)
-        self._regions: Mapping[VolumeId, tuple[bytes, ...]] = {}  # the authorities of each
+        self._regions: Mapping[VolumeId, tuple[bytes, ...]] = {}  # the CA certificates of each remote region
         self._load()
 
     def reload(self) -> None:
-        """Use what the files have now for connections from now on. Raises as the constructor does."""
+        """Reload the files for use in new connections. Raises as the constructor does."""
         self._load()
 
     def _load(self) -> None:
@@ -57,7 +58,8 @@ class Credentials:
             self._for_regions = self._regions_context()
         except (OSError, CorruptIdentity) as error:  # an SSLError is an OSError
             raise CorruptIdentity(
-                f"{certificate.parent}: {error}; restore this folder from a backup, or join anew with an empty one"
+                f"{certificate.parent}: {error}; restore this directory from a backup, or rejoin the cluster with "
+                "an empty data directory"
             ) from error
         self._server.sni_callback = self._choose
         self.volume = own.volume
@@ -65,12 +67,12 @@ class Credentials:
         self.ends_ns = own.ends_ns
 
     def _regions_context(self) -> _RegionsContext | None:
-        """What other regions are shown, and have to show; None: there are none."""
+        """Build the server context for remote regions, or return None if there are none."""
         every = b"".join(one for authorities in self._regions.values() for one in authorities)
         return _context(_RegionsContext(ssl.PROTOCOL_TLS_SERVER), every, *self.files[1:]) if every else None
 
     def _choose(self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> int | None:
-        """Whose authorities count for a connection: TLS asks before it looks at a certificate."""
+        """Select the trusted CAs by server name. TLS calls this before it verifies the client certificate."""
         if name == REGIONS_NAME:
             if self._for_regions is None:
                 return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
@@ -78,9 +80,9 @@ class Credentials:
         return None
 
     def trust_regions(self, authorities: Mapping[VolumeId, bytes]) -> None:
-        """Let these (PEM, one certificate or more) count for the other regions, each for its own nodes only.
+        """Trust these CAs (PEM, one or more per region), each only for the nodes of its own region.
 
-        Raises CorruptIdentity: one cannot be read; then nothing has changed.
+        Raises CorruptIdentity, without changing anything, if a certificate cannot be read.
         """
         found = {volume: each_of(pem) for volume, pem in authorities.items() if volume != self.volume}
         if found != self._regions:
@@ -89,19 +91,19 @@ class Credentials:
 
     @property
     def server(self) -> ssl.SSLContext:
-        """For a connection that was accepted. Its other end may have no certificate."""
+        """The TLS context for incoming connections. The client certificate is optional."""
         return self._server
 
     @property
     def client(self) -> ssl.SSLContext:
-        """For a connection that is dialled."""
+        """The TLS context for outgoing connections."""
         return self._client
 
     def peer_of(self, connection: ssl.SSLSocket) -> Certified | None:
-        """Whom the certificate of the other end names; None: it showed none.
+        """Return the identity in the peer's certificate, or None if it presented none.
 
         Raises:
-            NotTrusted: it names no node of this volume.
+            NotTrusted: the certificate is not for a node of this volume or, on a region link, of a trusted region.
         """
         der = connection.getpeercert(binary_form=True)
         if der is None:
@@ -109,31 +111,33 @@ class Credentials:
         found = certified(der)
         if isinstance(connection.context, _RegionsContext):
             if not self.trusts(der, found.volume):
-                raise NotTrusted(f"the certificate is for volume {found.volume.hex()}, whose authority is another")
+                raise NotTrusted(
+                    f"the certificate is for volume {found.volume.hex()}, but was not issued by that volume's CA"
+                )
         elif found.volume != self.volume:
             raise NotTrusted(f"the certificate is for volume {found.volume.hex()}, not for {self.volume.hex()}")
         return found
 
     def trusts(self, der: bytes, volume: VolumeId) -> bool:
-        """Whether a certificate for a node of this volume, as the other end showed it then, would be taken now."""
+        """Return whether a previously presented certificate for a node of `volume` is still trusted."""
         authorities = self._trusted if volume == self.volume else self._regions.get(volume, ())
         return any(is_issued_by(der, authority) for authority in authorities)
 
     def check_peer(self, connection: ssl.SSLSocket, node: NodeId) -> None:
-        """Whether the other end is the node that was dialled. Raises NotTrusted: it is not."""
+        """Check that the peer is the intended node. Raises NotTrusted."""
         found = self.peer_of(connection)
         if found is None or found.node != node:
             who = "nobody" if found is None else f"node {found.node}"
-            raise NotTrusted(f"{who} answers there, not node {node}: its address has changed hands")
+            raise NotTrusted(f"{who} responded at that address instead of node {node}; the address has been reassigned")
 
 
 class RegionCredentials(Credentials):
-    """What a node shows one other region, whose authority alone counts for whoever answers there."""
+    """Credentials for connecting to one remote region. Only that region's CA is trusted for the server."""
 
     server_name: str | None = REGIONS_NAME
 
     def __init__(self, own: Credentials, volume: VolumeId, authority: bytes) -> None:
-        """`volume` and `authority` (PEM): of the other region. Raises CorruptIdentity, NotTrusted."""
+        """Trust the remote region's `volume` and CA `authority` (PEM). Raises CorruptIdentity, NotTrusted."""
         self._theirs: Final = (volume, authority)
         super().__init__(*own.files)
 
@@ -144,16 +148,18 @@ class RegionCredentials(Credentials):
         self._client = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), authority, *self.files[1:])
 
     def check_peer(self, connection: ssl.SSLSocket, _: NodeId) -> None:
-        """Whether the other end is of that region: any node of it will do. Raises NotTrusted."""
+        """Check that the peer is any node of the remote region. Raises NotTrusted."""
         if self.peer_of(connection) is None:
-            raise NotTrusted("nobody answers there who is of that region")
+            raise NotTrusted("the peer at that address is not a node of that region")
 
 
 def joining_context(authority: bytes | None) -> ssl.SSLContext:
-    """For one that has no certificate: it trusts this authority (PEM), or, without one, whoever answers.
+    """Return a TLS client context for a joining node, which has no certificate yet.
+
+    The context trusts the CA `authority` (PEM), or any server if that is None.
 
     Raises:
-        CorruptIdentity: that is no authority.
+        CorruptIdentity: `authority` is not a usable CA certificate.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -166,21 +172,21 @@ def joining_context(authority: bytes | None) -> ssl.SSLContext:
 
 
 def _trust(context: ssl.SSLContext, authority: bytes) -> None:
-    """Another machine sent it: what stands beside its certificates is left out, for OpenSSL takes ASCII alone.
+    """Trust a CA bundle from another host, dropping any surrounding text: OpenSSL accepts only ASCII.
 
     Raises:
-        CorruptIdentity: that is no authority.
+        CorruptIdentity: `authority` is not a usable CA certificate.
     """
     try:
         context.load_verify_locations(cadata=b"".join(each_of(authority)).decode("ascii"))
     except ssl.SSLError as error:
-        raise CorruptIdentity(f"an authority cannot be used: {error}") from error
+        raise CorruptIdentity(f"a CA certificate cannot be used: {error}") from error
 
 
 def _context(context: _ContextT, authority: Path | bytes, certificate: Path, key: Path) -> _ContextT:
-    """`authority`: a file, or its content (PEM)."""
+    """Configure a TLS context. `authority` is a CA file or its content (PEM)."""
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # nodes are known by their numbers
+    context.check_hostname = False  # nodes are identified by ID, not by host name
     if isinstance(authority, bytes):
         _trust(context, authority)
     else:
@@ -188,26 +194,30 @@ def _context(context: _ContextT, authority: Path | bytes, certificate: Path, key
     context.load_cert_chain(certificate, key)
     if context.protocol is ssl.PROTOCOL_TLS_SERVER:
         context.verify_mode = ssl.CERT_OPTIONAL
-        context.num_tickets = 0  # nobody resumes
+        context.num_tickets = 0  # sessions are never resumed
     return context
 
 
 def trust_error(where: str, error: OSError, server_name: str | None = None) -> NotTrusted | None:
-    """What the failure of a connection says, if it is a matter of trust. `server_name`: what was asked for."""
+    """Translate a connection error caused by a trust failure; return None for any other error.
+
+    `server_name` is the TLS server name that was requested.
+    """
     if not isinstance(error, ssl.SSLError):
         return None
     is_region = server_name == REGIONS_NAME
     hint = "" if is_region else _CHANGED
     if isinstance(error, ssl.SSLCertVerificationError):
         return NotTrusted(
-            f"{where}: its certificate is not of this cluster, or not valid now: {error.verify_message}{hint}"
+            f"{where}: its certificate does not belong to this cluster or is not currently valid: "
+            f"{error.verify_message}{hint}"
         )
     reason = error.reason or ""
     if "UNRECOGNIZED_NAME" in reason:
-        return ShutOut(f"{where} knows of no other region{_UNKNOWN}")
+        return ShutOut(f"{where} has no remote regions configured{_UNKNOWN}")
     is_unknown = "ALERT" in reason and ("UNKNOWN_CA" in reason or "DECRYPT" in reason)
     if is_unknown and is_region:
-        return ShutOut(f"{where} does not know this region's authority{_UNKNOWN}")
+        return ShutOut(f"{where} does not trust this region's CA{_UNKNOWN}")
     if is_unknown or ("ALERT" in reason and "CERTIFICATE" in reason):
         said = reason.replace("_", " ").lower()
         return NotTrusted(f"{where} does not accept this node's certificate: {said}{hint}")

@@ -1,20 +1,20 @@
-"""DATA: the folder of a node. Its identity, its lock, and the paths in it.
+"""A node's data directory (DATA): its identity, lock and layout.
 
-identity      which volume this is (dwd.codec.volume_identity)
-lock          held by the daemon that owns the folder
-wal/          the log
+identity      the volume's identity (dwd.codec.volume_identity)
+lock          held by the daemon that owns the directory
+wal/          the write-ahead log
 store/        the state store
-snapshots/    copies of it for other nodes, if there are any (dwd.adapters.snapshot_files)
-mirrors       which copies of the metadata count, if there are mirrors (dwd.codec.mirror_set)
-restored/     a copy in the making of what is to be put in the place of a damaged log and state store
-reach         how far this node has gone: in which terms it may have spoken, how long its log is (dwd.codec.reach)
-renewed/      the same, whole: from then on it is put in their places, by the next start if a power cut came between
-damaged/      what was there before, of the last time
-unshipped/    what no other region ever had of what was changed here (dwd.adapters.kept_files)
-bricks/       the bricks, unless they were given elsewhere
-diverged      this replica differed from the others, and is not to be started (dwd.adapters.diverged_file)
-mutes         findings that do not count for a while
-http.port     where it answered over HTTP last
+snapshots/    state store snapshots for other nodes, if any (dwd.adapters.snapshot_files)
+mirrors       the current set of metadata mirrors, if any (dwd.codec.mirror_set)
+reach         high-water marks of this node's term and log length (dwd.codec.reach)
+restored/     an incomplete replacement for a damaged log and state store
+renewed/      the completed replacement; if a power failure interrupts its installation, the next start resumes it
+damaged/      the log and state store that were most recently replaced
+unshipped/    local changes that never reached another region (dwd.adapters.kept_files)
+bricks/       the bricks, unless they were placed elsewhere
+diverged      marks a replica that diverged and must not be started (dwd.adapters.diverged_file)
+mutes         temporarily muted health findings
+http.port     the most recently used HTTP port
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
 """
 
@@ -64,7 +64,7 @@ _OURS: Final = frozenset(
 
 
 class DataFolder:
-    """An existing data folder, owned by this process until close()."""
+    """An existing data directory, locked by this process until close()."""
 
     def __init__(self, path: Path, lock: int) -> None:
         self.path: Final = path
@@ -72,44 +72,44 @@ class DataFolder:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Make the folder if it is absent, and own it.
+        """Lock the data directory, creating it if necessary.
 
         Raises:
-            DataBusy: another daemon owns it.
-            VolumeMismatch: it holds something that is not ours.
-            StoreFailed: it cannot be made or written.
+            DataBusy: another daemon holds the lock.
+            VolumeMismatch: the directory contains unrelated files.
+            StoreFailed: the directory cannot be created or written.
         """
         try:
             make_directories(path)
             if not (path / _IDENTITY).exists():
-                sync_names(path)  # it may be as new as the volume that is to be in it
+                sync_names(path)  # the directory itself may be new and not yet durable
             lock = os.open(path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise StoreFailed(f"data folder {path}: {error.strerror}; name a folder that can be written") from error
+            raise StoreFailed(f"data directory {path}: {error.strerror}; specify a writable directory") from error
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             os.close(lock)
             raise DataBusy(
-                f"data folder {path}: another dwd serves it; stop that one first (dwd stop --data {path})"
+                f"data directory {path}: in use by another dwd; stop it first (dwd stop --data {path})"
             ) from error
         return cls(path, lock)
 
     def close(self) -> None:
-        """Let another daemon own it."""
+        """Release the lock."""
         os.close(self._lock)
 
     def identity(self) -> VolumeIdentity | None:
-        """Which volume this is; None for a folder that holds none yet.
+        """Return the volume's identity, or None if the directory holds no volume yet.
 
         Raises:
-            VolumeMismatch: it holds files that are not ours.
-            CorruptIdentity, FormatTooNew: it cannot be read.
+            VolumeMismatch: the directory contains unrelated files.
+            CorruptIdentity, FormatTooNew: the identity cannot be read.
         """
         return read_identity(self.path)
 
     def put_identity(self, identity: VolumeIdentity) -> None:
-        """Say which volume this is, durably. Raises Fault."""
+        """Durably store the volume's identity. Raises Fault."""
         try:
             replace_file(self.path / _IDENTITY, encode_identity(identity))
         except OSError as error:
@@ -117,45 +117,45 @@ class DataFolder:
 
     @property
     def wal(self) -> Path:
-        """The folder of the log."""
+        """The WAL directory."""
         return self.path / _WAL
 
     @property
     def store(self) -> Path:
-        """The file of the state store."""
+        """The state store's database file."""
         return self.path / _STORE / "namespace.db"
 
     @property
     def snapshots(self) -> Path:
-        """The folder of the copies of the state store that other nodes are given."""
+        """The directory of the state store snapshots that are served to other nodes."""
         return self.path / _SNAPSHOTS
 
     @property
     def in_cluster(self) -> bool:
-        """Whether the node has, or is to have, others beside it."""
+        """Whether the node belongs to a cluster or is about to."""
         return (self.path / "cluster").is_dir()
 
     @property
     def reach(self) -> Path:
-        """The second place of how far this node has gone."""
+        """The file that holds the high-water marks, separately from the log."""
         return self.path / _REACH
 
     @property
     def set(self) -> Path:
-        """The file that says which copies of the metadata count."""
+        """The file that lists the current metadata mirrors."""
         return self.path / _SET
 
     def put_set(self, mirrors: MirrorSet) -> None:
-        """Say which copies of the metadata count, durably. Raises StoreFailed."""
+        """Durably store the set of metadata mirrors. Raises StoreFailed."""
         try:
             replace_file(self.set, encode_mirror_set(mirrors))
         except OSError as error:
             raise StoreFailed(
-                f"{self.set}: {error.strerror}; see to the disk of the data folder, or make room on it"
+                f"{self.set}: {error.strerror}; check the data directory's disk, or free up space on it"
             ) from error
 
     def begin_restoring(self) -> "Restoring":
-        """An empty folder for the log and the state store that are to take the places of ours. Raises StoreFailed."""
+        """Create an empty staging directory for a replacement log and state store. Raises StoreFailed."""
         new = self.path / _RESTORED
         with _store_errors(new):
             shutil.rmtree(new, ignore_errors=True)
@@ -163,9 +163,9 @@ class DataFolder:
         return Restoring(new / _WAL, new / _STORE / self.store.name)
 
     def end_restoring(self) -> None:
-        """Put what was restored in its place; what was there is kept aside. Raises StoreFailed.
+        """Install the staged log and state store, moving the old ones to damaged/. Raises StoreFailed.
 
-        It happens, or it does not: a power cut in the midst leaves what finish_restoring() goes on with.
+        The replacement is atomic: if a power failure interrupts it, finish_restoring() completes it.
         """
         new = self.path / _RESTORED
         with _store_errors(self.path):
@@ -177,7 +177,7 @@ class DataFolder:
         self.finish_restoring()
 
     def finish_restoring(self) -> None:
-        """Put in its place what was restored in whole, if there is something. Raises StoreFailed."""
+        """Install a completely staged replacement, if there is one. Raises StoreFailed."""
         new, aside = self.path / _RENEWED, self.path / _DAMAGED
         if not new.is_dir():
             return
@@ -185,7 +185,7 @@ class DataFolder:
             aside.mkdir(mode=0o700, exist_ok=True)
             for name in (_STORE, _WAL):
                 if not (new / name).exists():
-                    continue  # it is in its place already, or ours stays
+                    continue  # already installed, or not being replaced
                 if (self.path / name).exists():
                     shutil.rmtree(aside / name, ignore_errors=True)
                     (self.path / name).rename(aside / name)
@@ -194,24 +194,24 @@ class DataFolder:
             shutil.rmtree(new, ignore_errors=True)
 
     def brick(self, written: str) -> Path:
-        """A brick's folder, as the identity writes it."""
+        """Resolve a brick path as stored in the identity."""
         return self.path / written
 
     def space(self) -> BrickSpace:
-        """Room on the device of metadata. Raises StoreFailed."""
+        """Return the capacity and free space of the metadata device. Raises StoreFailed."""
         try:
             found = os.statvfs(self.path)
             device = self.path.stat().st_dev
         except OSError as error:
-            raise StoreFailed(f"data folder {self.path}: {error.strerror}") from error
+            raise StoreFailed(f"data directory {self.path}: {error.strerror}") from error
         return BrickSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device)
 
     def wal_bytes(self) -> int:
-        """Bytes of the log's files. Raises StoreFailed."""
+        """Return the total size of the WAL files in bytes. Raises StoreFailed."""
         total = 0
         try:
             for file in self.wal.glob("*.wal"):
-                with suppress(FileNotFoundError):  # a thread removes old ones meanwhile
+                with suppress(FileNotFoundError):  # another thread may be deleting old files
                     total += file.stat().st_size
         except OSError as error:
             raise StoreFailed(f"{self.wal}: {error.strerror}") from error
@@ -220,7 +220,7 @@ class DataFolder:
 
 @attrs.frozen
 class Restoring:
-    """Where a copy of the metadata is to be written."""
+    """The staging paths for a replacement log and state store."""
 
     wal: Path
     store: Path
@@ -235,12 +235,12 @@ def _store_errors(path: Path) -> Iterator[None]:
 
 
 def holds_remains(folder: Path) -> bool:
-    """Whether there is nothing but what a volume leaves that lost its identity."""
+    """Return whether a directory contains only the remains of a volume that lost its identity."""
     return set(os.listdir(folder)) <= _OURS | {_WAL, _STORE, _IDENTITY}
 
 
 def read_identity(folder: Path) -> VolumeIdentity | None:
-    """As DataFolder.identity(), for one who does not own the folder."""
+    """Like DataFolder.identity(), but without holding the directory's lock."""
     path = folder / _IDENTITY
     try:
         if not path.exists():
@@ -260,5 +260,6 @@ def _check_no_strangers(folder: Path) -> None:
     if strangers:
         some = ", ".join(shown_name(os.fsencode(name)) for name in strangers[:3])
         raise VolumeMismatch(
-            f"data folder {folder} holds {some}, but no volume; name an empty folder, or restore {folder / _IDENTITY}"
+            f"data directory {folder} contains {some}, but no volume; specify an empty directory, or restore "
+            f"{folder / _IDENTITY}"
         )

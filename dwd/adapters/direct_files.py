@@ -1,8 +1,10 @@
-"""Write and read files around the kernel's page cache: for what is written once, or read, in large pieces.
+"""Direct I/O (O_DIRECT), for data that is written once or read in large pieces.
 
-Through the cache such bytes cost the kernel several times the work, and take the memory of what is read. The price is
-that they are read from the disk when they are read. Rules: a disk takes only whole blocks from memory that begins at
-one, so what does not lie so is gathered first, in memory that is used again. Any thread may call. These raise OSError.
+Passing such data through the page cache costs the kernel several times as much work and evicts data that is being read.
+In exchange, later reads must go to the disk.
+
+Direct I/O requires whole blocks in block-aligned memory, so other data is first copied into a pooled buffer. All
+functions are thread-safe and raise OSError.
 """
 
 import ctypes
@@ -15,12 +17,12 @@ from typing import Final
 
 from dwd.codec.memory import STAGED, Scratches
 
-DIRECT_BYTES_MIN: Final = 256 * 1024  # of a file: less is written in no time, and often read soon
-BLOCK_BYTES: Final = 4096  # no disk has larger ones
+DIRECT_BYTES_MIN: Final = 256 * 1024  # smaller files are quick to write and are often read soon afterward
+BLOCK_BYTES: Final = 4096  # no disk has larger blocks
 
 
 def can_go_around(path: Path) -> bool:
-    """Whether the file system of a file has a way around the page cache; nothing is written to find out."""
+    """Return whether the file system that holds a file supports direct I/O. Writes nothing."""
     try:
         os.close(os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC))
     except OSError as error:
@@ -31,14 +33,14 @@ def can_go_around(path: Path) -> bool:
 
 
 class Staging:
-    """The memory that files pass through."""
+    """Direct I/O through pooled, aligned buffers."""
 
     def __init__(self) -> None:
         self._scratches = STAGED
         self._heads = Scratches()
 
     def write(self, fd: int, parts: Sequence[bytes | memoryview]) -> None:
-        """Write all of an empty file that was opened with O_DIRECT."""
+        """Write the entire content of an empty file that was opened with O_DIRECT."""
         head, body = parts[:-1], memoryview(parts[-1])
         length = sum(map(len, parts))
         if length - len(body) == BLOCK_BYTES and _lies_in_blocks(body):
@@ -56,12 +58,16 @@ class Staging:
             os.ftruncate(fd, length)
 
     def read(self, path: Path, offset: int, length: int) -> memoryview:
-        """Bytes of a file from the start of a block on; fewer where it ends, or where the disk stopped short."""
+        """Read from a block-aligned offset. The result is shorter at end of file or after a short read."""
         view = self._scratches.lend(length + -length % BLOCK_BYTES)
         return view[: min(length, _fill_directly(path, [view], offset))]
 
     def fill(self, path: Path, blocks: memoryview) -> tuple[bytes, int]:
-        """A file's first block, and how much of aligned memory is filled with those behind it; none of a short file."""
+        """Read a file's first block, and the following data into the aligned buffer `blocks`.
+
+        Return the first block and the number of bytes read into `blocks`, or (b"", 0) if the file is shorter than a
+        block.
+        """
         page = self._heads.take(BLOCK_BYTES)
         count = _fill_directly(path, [page, blocks], 0)
         found = (bytes(page), count - BLOCK_BYTES) if count >= BLOCK_BYTES else (b"", 0)
@@ -89,11 +95,11 @@ def _write_blocks(fd: int, *views: memoryview) -> None:
         count = os.pwritev(fd, [rest for rest in rests if rest], done)
         done += count - count % BLOCK_BYTES
         if count < BLOCK_BYTES:
-            raise OSError(f"a disk took {count} bytes of a block")
+            raise OSError(f"short write: only {count} bytes of a block were written")
 
 
 def _fill_directly(path: Path, parts: Sequence[memoryview], offset: int) -> int:
-    """Fill parts that are whole blocks of aligned memory, from the start of a block; how many bytes there were."""
+    """Read from a block-aligned offset into aligned buffers of whole blocks; return the byte count."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
     try:
         return os.preadv(fd, parts, offset)
@@ -102,5 +108,5 @@ def _fill_directly(path: Path, parts: Sequence[memoryview], offset: int) -> int:
 
 
 def is_aligned(view: memoryview) -> bool:
-    """Whether writable memory begins at a block."""
+    """Return whether a writable buffer starts on a block boundary."""
     return ctypes.addressof(ctypes.c_char.from_buffer(view)) % BLOCK_BYTES == 0

@@ -1,6 +1,6 @@
-"""A thread for one disk: what hangs there keeps nobody but it.
+"""A worker thread per disk, so that a hung disk blocks only its own thread.
 
-What is submitted is done in order. The thread is a daemon: the process may end while a disk still owes it an answer.
+Jobs run in submission order. The thread is a daemon thread, so the process can exit while I/O is outstanding.
 """
 
 import threading
@@ -17,7 +17,7 @@ _Job: TypeAlias = Callable[[], None]
 
 
 class DiskThread:
-    """Runs from the first thing that is submitted until end()."""
+    """A worker thread that runs from the first submitted job until end()."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -26,7 +26,7 @@ class DiskThread:
         self._busy_since: float | None = None
 
     def submit(self, work: Callable[[], _Result]) -> "Future[_Result]":
-        """Have something done behind all that was submitted before."""
+        """Queue a job behind all previously submitted ones, and return its future."""
         if not self._is_running:
             self._is_running = True
             threading.Thread(target=self._run, name=self._name, daemon=True).start()
@@ -35,10 +35,12 @@ class DiskThread:
         return future
 
     def call(self, work: Callable[[], _Result], seconds: float) -> _Result:
-        """Have something done, and wait for it, unless the disk has been silent for so long already. Blocks.
+        """Run a job and wait up to `seconds` for its result. Blocks.
+
+        Fails immediately if the current job has already been running for that long.
 
         Raises:
-            BrickFault: the disk did not answer in time; what has not begun by then is never done.
+            BrickFault: the disk timed out. The job is cancelled if it has not started.
         """
         since = self._busy_since
         if since is None or monotonic() - since < seconds:
@@ -46,10 +48,10 @@ class DiskThread:
             if wait([future], seconds).done:
                 return future.result()
             future.cancel()
-        raise BrickFault(f"its disk did not answer within {seconds:.0f} s")
+        raise BrickFault(f"its disk did not respond within {seconds:.0f} s")
 
     def end(self) -> None:
-        """Do nothing more once all that was submitted is done."""
+        """Stop the thread once all submitted jobs have finished."""
         self._jobs.put(None)
 
     def _run(self) -> None:
@@ -64,5 +66,5 @@ def _perform(work: Callable[[], _Result], future: "Future[_Result]") -> None:
         return
     try:
         future.set_result(work())
-    except BaseException as error:  # noqa: BLE001  whoever waits for the future meets it
+    except BaseException as error:  # noqa: BLE001  # re-raised in the caller that waits on the future
         future.set_exception(error)

@@ -1,4 +1,7 @@
-"""The mark of a replica that differed from most: DATA/diverged. That it is there counts; its text is for people."""
+"""DATA/diverged, the marker of a replica that diverged from the majority.
+
+Only the file's existence matters. Its text is for operators.
+"""
 
 import logging
 import os
@@ -16,7 +19,10 @@ _log = logging.getLogger("dwd")
 
 
 def mark_diverged(data: Path, what: str) -> None:
-    """Keep the node of a data folder from starting again. Blocks. The name comes first: a full disk takes no text."""
+    """Create the marker, which prevents the node from starting again. Blocks.
+
+    The empty file is made durable first, because a full disk may have no space for the text.
+    """
     path = data / DIVERGED
     try:
         path.touch(0o600)
@@ -24,11 +30,11 @@ def mark_diverged(data: Path, what: str) -> None:
         path.write_bytes(os.fsencode(f"{what}\n"))
         sync_file(path)
     except OSError as error:
-        _log.error("%s cannot be written: %s; see to it that this node is not started again", path, error.strerror)
+        _log.error("cannot write %s: %s; make sure that this node is not started again", path, error.strerror)
 
 
 def check_not_diverged(data: Path) -> None:
-    """Raises ReplicaDiverged: the folder has the mark; StoreFailed: that cannot be known."""
+    """Raise ReplicaDiverged if the marker exists, or StoreFailed if that cannot be determined."""
     path = data / DIVERGED
     try:
         what = shown_name(read_beginning(path, _TEXT_BYTES_MAX).strip())
@@ -37,6 +43,6 @@ def check_not_diverged(data: Path) -> None:
     except OSError as error:
         raise StoreFailed(f"{path}: {error.strerror}") from error
     raise ReplicaDiverged(
-        f"this node made something else of the log than most others, and is not started on that state ({path}: {what});"
-        " on another node, `dwd node remove` it with --force, then join it anew with an empty folder"
+        f"this node's metadata has diverged from the other replicas, so it cannot be started ({path}: {what}); "
+        "run `dwd node remove` with --force on another node, then rejoin it with an empty data directory"
     )

@@ -1,4 +1,4 @@
-"""How much room a folder has, also one that is to be made yet."""
+"""Free space for a directory, which need not exist yet."""
 
 import os
 from pathlib import Path
@@ -8,11 +8,14 @@ from dwd.ports import BrickSpace
 
 
 def room_of(folder: Path) -> BrickSpace:
-    """The room of the file system that a folder is on, or will be. Blocks. Raises BrickFault."""
+    """Return the capacity and free space of the file system that holds, or will hold, a directory.
+
+    Blocks. Raises BrickFault.
+    """
     existing = folder
     while not existing.exists() and existing != existing.parent:
         existing = existing.parent
-    with brick_errors(folder, "see how much room it has"):
+    with brick_errors(folder, "query its free space"):
         found = os.statvfs(existing)
         device = existing.stat().st_dev
     return BrickSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device)

@@ -1,4 +1,4 @@
-"""Where a node can listen of which nobody said where it is to."""
+"""Default listen address and name for a node that was not given any."""
 
 import re
 import socket
@@ -10,31 +10,31 @@ from dwd.model.ids import NodeId
 
 _FIRST: Final = 7420
 _TRIED: Final = 100
-_ELSEWHERE: Final = ("192.0.2.1", 9)  # nothing is sent there: it is asked which of our addresses leads away
+_ELSEWHERE: Final = ("192.0.2.1", 9)  # nothing is sent: connecting only reveals the local address of the default route
 _LOOPBACK: Final = "127.0.0.1"
 
 
 def free_address(listen: str | None) -> str:
-    """HOST:PORT of this machine that is free; `listen`, if it is given. Blocks for a moment.
+    """Return a free HOST:PORT on this machine, which is `listen` if that is given. Blocks briefly.
 
     Raises:
-        DataBusy: the port is taken, or all are.
-        BadConfig: it is no address of this machine.
+        DataBusy: the port, or every candidate port, is in use.
+        BadConfig: the address cannot be used on this machine.
     """
     if listen is not None:
         address = parse_address(listen)
         if not _is_free(address.host, address.port):
-            raise DataBusy(f"{listen}: another program listens there; choose another port")
+            raise DataBusy(f"{listen}: the address is already in use; choose another port")
         return address.text
     host = own_host()
     for port in range(_FIRST, _FIRST + _TRIED):
         if _is_free(host, port):
             return f"{host}:{port}"
-    raise DataBusy(f"the ports {_FIRST} to {_FIRST + _TRIED - 1} of {host} are all taken; name one with --listen")
+    raise DataBusy(f"ports {_FIRST} to {_FIRST + _TRIED - 1} on {host} are all in use; specify one with --listen")
 
 
 def own_host() -> str:
-    """The address of this machine that leads to others; the loopback's, when there is none."""
+    """Return this machine's outbound IP address, or the loopback address if there is no route."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(_ELSEWHERE)
@@ -44,7 +44,7 @@ def own_host() -> str:
 
 
 def own_name(node: NodeId) -> str:
-    """The machine's name, as far as a node can be called so."""
+    """Return the host name, reduced to a valid node name."""
     kept = re.sub(r"[^A-Za-z0-9._-]+", "-", socket.gethostname().partition(".")[0])[:64].lstrip("._-")
     return kept or f"node{node}"
 

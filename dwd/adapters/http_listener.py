@@ -1,7 +1,7 @@
-"""Where this node answers over HTTP: a port that was named, or one of the loopback that is found once and kept.
+"""The node's HTTP listener, on a configured address or an automatically chosen loopback port.
 
-Rules: a port that nobody named is written down in the data folder and tried first at the next start, so whoever
-collects metrics finds it again; if another program has it then, another is found. Ten volumes on a machine have ten.
+An automatically chosen port is saved in the data directory and tried first at the next start, so that metrics scrapers
+find it again. If it is in use by then, another is chosen. Each volume on a machine gets its own port.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -23,7 +23,7 @@ Securing = Callable[[trio.SocketStream], Awaitable[trio.abc.Stream]]
 
 
 class HttpListener:
-    """Accepts connections. Made by open_http_listener."""
+    """A listening HTTP socket, created by open_http_listener."""
 
     def __init__(self, listening: trio.socket.SocketType, host: str, securing: Securing | None) -> None:
         self._listening = listening
@@ -31,12 +31,15 @@ class HttpListener:
         self.address: Final = Address(host, listening.getsockname()[1])
 
     async def accept(self) -> trio.SocketStream:
-        """The next connection."""
+        """Accept the next connection."""
         accepted, _ = await accept_from(self._listening)
         return trio.SocketStream(accepted)
 
     async def secure(self, stream: trio.SocketStream) -> trio.abc.Stream:
-        """The stream as it is to be used, in a task of its own. Raises Unreachable, NotTrusted: it is to end."""
+        """Perform the TLS handshake, if configured, and return the stream to use.
+
+        Call this in the connection's own task. If it raises Unreachable or NotTrusted, close the connection.
+        """
         return stream if self._securing is None else await self._securing(stream)
 
 
@@ -44,11 +47,13 @@ class HttpListener:
 async def open_http_listener(
     data: Path, listen: str | None, securing: Securing | None = None
 ) -> AsyncIterator[HttpListener]:
-    """Listen at HOST:PORT; None: at a port of the loopback. `securing` does the handshake of TLS, if there is one.
+    """Listen on `listen` (HOST:PORT), or on a loopback port if it is None.
+
+    `securing`, if given, performs the TLS handshake.
 
     Raises:
-        DataBusy: another program listens there.
-        BadConfig: it is no address of this machine.
+        DataBusy: the address is already in use.
+        BadConfig: the address does not belong to this machine.
     """
     if listen is not None:
         address = parse_address(listen)
@@ -80,7 +85,7 @@ async def _free_or_zero(port: int) -> int:
 
 
 def _read_port(file: Path) -> int:
-    """0: there is none, or the file says nothing of the kind."""
+    """Return the saved port, or 0 if the file is missing or invalid."""
     try:
         text = read_beginning(file, _FILE_BYTES_MAX).strip()
     except OSError:
@@ -90,7 +95,7 @@ def _read_port(file: Path) -> int:
 
 
 def _write_port(file: Path, port: int) -> None:
-    """It is a convenience: a folder that cannot be written costs the next start its port, and nothing else."""
+    """Save the port. Errors are ignored: at worst the next start chooses a different port."""
     try:
         file.write_text(f"{port}\n", encoding="ascii")
     except OSError:

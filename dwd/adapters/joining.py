@@ -1,8 +1,8 @@
-"""Ask a cluster to take this node in: blocking, for a command that no daemon runs beside.
+"""Blocking client for joining a cluster, used by commands that run without a daemon.
 
-Rules: nothing that is secret is said before the other end has proved that it belongs to the authority whose fingerprint
-the token has: one connection asks for the authority's certificate, the next trusts that alone. Every address of the
-token is tried; one that does not answer, or may not take nodes in, is passed over.
+No secret is sent until the server has proved that it belongs to the certificate authority (CA) whose fingerprint is in
+the token: a first connection fetches the CA certificate, and a second trusts only that CA. The token's addresses are
+tried in turn, skipping any that does not respond or cannot admit nodes.
 """
 
 import ssl
@@ -35,25 +35,31 @@ from dwd.wire.peer_messages import (
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 _GREET_S_MAX: Final = 10.0
-_JOIN_S_MAX: Final = 60.0  # a new leader may have to be found
+_JOIN_S_MAX: Final = 60.0  # allows for a leader election
 _REPLY_BYTES_MAX: Final = 64 * KIB
-_ELSEWHERE: Final = (Unreachable, NotPermitted, NotTrusted, NotLeader, Overloaded)  # another address may do
+# errors after which the next address is tried
+_ELSEWHERE: Final = (Unreachable, NotPermitted, NotTrusted, NotLeader, Overloaded)
 
 _ReplyT = TypeVar("_ReplyT", bound=PeerReply)
 
 
 def ask_to_enter(token: JoinToken, request: JoinRegion) -> RegionAccepted:
-    """What a group tells its new region. May be asked again with the same token after any failure; raises the same."""
+    """Request to join a group of regions, and return the reply.
+
+    The request can be retried with the same token after any failure. Raises as ask_to_join() does.
+    """
     return _ask_each(token, request, RegionAccepted)
 
 
 def ask_to_join(token: JoinToken, request: JoinRequest) -> JoinAccepted:
-    """What the cluster gives its new node. May be asked again with the same key after any failure.
+    """Request to join a cluster, and return the reply.
+
+    The request can be retried with the same key after any failure.
 
     Raises:
-        NotTrusted: somebody answers who is not of the token's cluster.
-        Unreachable: no address answers as it should; the text has the reasons.
-        Refusal, Fault: the cluster's own, such as BadToken, NameTaken, ProtocolMismatch.
+        NotTrusted: a server does not belong to the token's cluster.
+        Unreachable: no address gave a valid reply; the message lists the reasons.
+        Refusal, Fault: an error from the cluster, such as BadToken, NameTaken or ProtocolMismatch.
     """
     return _ask_each(token, request, JoinAccepted)
 
@@ -69,7 +75,9 @@ def _ask_each(token: JoinToken, request: JoinRequest | JoinRegion, expected: typ
     if distrust:
         raise distrust[0]
     reasons = "; ".join(str(failure) for failure in failures)
-    raise Unreachable(f"no node of the cluster takes this one in: {reasons}; see that one of them runs, and try again")
+    raise Unreachable(
+        f"cannot join through any node of the cluster: {reasons}; check that one of them is running, and try again"
+    )
 
 
 def _join_at(address: str, token: JoinToken, request: JoinRequest | JoinRegion, expected: type[_ReplyT]) -> _ReplyT:
@@ -81,8 +89,8 @@ def _join_at(address: str, token: JoinToken, request: JoinRequest | JoinRegion, 
         raise NotTrusted(f"{where}: {fault}") from fault
     if seen != token.fingerprint:
         raise NotTrusted(
-            f"{where} has another authority than the token names ({seen.hex()[:16]}...): it belongs to another "
-            "cluster, or its authority was changed since the token was made (`dwd ca rotate`): make a new one"
+            f"{where} has a different CA ({seen.hex()[:16]}...) from the one in the token: it belongs to another "
+            "cluster, or the CA was rotated (`dwd ca rotate`) after the token was created; create a new token"
         )
     return _ask(address, where, joining_context(found.certificate), token, request, expected)
 
@@ -109,5 +117,5 @@ def _ask(
     if isinstance(reply, PeerFailed):
         raise revived(reply)
     if not isinstance(reply, expected):
-        raise Unreachable(f"{where} answers {type(reply).__name__}")
+        raise Unreachable(f"{where} sent an unexpected reply: {type(reply).__name__}")
     return reply

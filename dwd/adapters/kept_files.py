@@ -1,13 +1,16 @@
-"""DATA/unshipped: what this region had changed and another never had, when that became the home of it.
+"""DATA/unshipped: local changes that another region had not received when it became the primary.
 
-unshipped/REALM-EPOCH-HOME/path...    plain files, at their paths; a folder in the making has `.new` behind it
-unshipped/REALM-EPOCH-HOME/(too long DIGEST)/name    if a path is too long, or leads through a link; `.path` has it
-unshipped/REALM-EPOCH-HOME.txt    at the old home: modes, owners and names of all that it had changed
-unshipped/region-N-differed-DIGEST/path...    the same of files that a comparison has found to differ from the home's,
-    or of which a new home misses bytes that were here
+    REALM-EPOCH-HOME/path...
+        Plain files at their original paths. An incomplete directory has the suffix `.new`.
+    REALM-EPOCH-HOME/(too long DIGEST)/name
+        A file whose path is too long or passes through a symbolic link. A `.path` file holds the original path.
+    REALM-EPOCH-HOME.txt
+        On the former primary: the modes, owners and names of everything that it had changed.
+    region-N-differed-DIGEST/path...
+        Files that a comparison found to differ from the primary's, or that have data which a new primary lacks.
 
-Rules: a folder appears whole, by one rename, its files durable before. What an operator does with it is his affair:
-this program deletes it only when he says so.
+Each directory appears atomically, by a rename after its files are durable. It then belongs to the operator, and is
+deleted only on request.
 """
 
 import errno
@@ -30,35 +33,35 @@ FOLDER: Final = "unshipped"
 _NEW: Final = ".new"
 _NOTES: Final = ".txt"
 _PATH_BYTES_MAX: Final = 4095  # PATH_MAX less the final NUL
-_DEPTH_MAX: Final = 256  # what makes, walks and removes folders calls itself for each
-_LOOKED_AT_MAX: Final = 10_000  # files of one folder; of others it is only said that there are some
+_DEPTH_MAX: Final = 256  # creating, walking and removing directories recurses once per level
+_LOOKED_AT_MAX: Final = 10_000  # files listed per directory; beyond this, only the existence of more is reported
 
 
 class KeptFiles:
-    """All of them. Everything blocks."""
+    """The conflict branches in DATA/unshipped, one directory each. All methods block."""
 
     def __init__(self, data: Path) -> None:
-        """`data`: the data folder."""
+        """Use the unshipped directory inside the data directory `data`."""
         self._path: Final = data / FOLDER
 
     def has(self, name: str) -> bool:
-        """Whether that folder is there, whole."""
+        """Return whether a complete branch with this name exists."""
         return (self._path / name).is_dir()
 
     def names(self) -> Sequence[str]:
-        """Where they are, as people are shown paths."""
+        """Return the paths of the complete branches, escaped for display."""
         return [_shown(self._path / one) for one in self.folders()]
 
     def folders(self) -> Sequence[str]:
-        """The names of those that are whole."""
+        """Return the names of the complete branches."""
         try:
             found = list(self._path.iterdir())
-        except OSError:  # there are none, or an operator has just taken them away
+        except OSError:  # there are none, or an operator has just removed them
             return ()
         return sorted(one.name for one in found if one.suffix not in {_NEW, _NOTES})
 
     def look(self, name: str) -> KeptFolder | None:
-        """What is in one; None: it is not there."""
+        """Describe a branch's contents, or return None if it does not exist."""
         top, notes = self._path / name, self._path / (name + _NOTES)
         try:
             status = top.stat()
@@ -71,16 +74,16 @@ class KeptFiles:
         return KeptFolder(_shown(top), int(status.st_mtime), status.st_uid, files, size, len(found) > len(files), noted)
 
     def remove(self, name: str) -> None:
-        """Delete one; broken off, the rest of it is still there. Raises StoreFailed."""
+        """Delete a branch. An interrupted deletion leaves the remainder in place. Raises StoreFailed."""
         try:
             shutil.rmtree(self._path / name)
             (self._path / (name + _NOTES)).unlink(missing_ok=True)
             sync_directory(self._path)
         except OSError as error:
-            raise StoreFailed(f"{self._path / name}: {error.strerror or error}: delete it by hand") from error
+            raise StoreFailed(f"{self._path / name}: {error.strerror or error}; delete it manually") from error
 
     def begin(self, name: str) -> None:
-        """A new folder, in the place of one that was broken off. Raises StoreFailed."""
+        """Start a new branch, replacing any incomplete one with that name. Raises StoreFailed."""
         try:
             shutil.rmtree(self._path / (name + _NEW), ignore_errors=True)
             make_directories(self._path / (name + _NEW))
@@ -88,7 +91,7 @@ class KeptFiles:
             raise _failed(self._path, error) from error
 
     def append(self, name: str, path: bytes, offset: int, content: bytes) -> None:
-        """Add bytes to a file of it; from its end up to `offset` is a hole. Raises StoreFailed."""
+        """Append data to a file in a branch, leaving a hole up to `offset`. Raises StoreFailed."""
         try:
             file = self._inside(name, path)
             file.parent.mkdir(parents=True, exist_ok=True)
@@ -99,7 +102,7 @@ class KeptFiles:
             raise _failed(self._path, error) from error
 
     def link(self, name: str, path: bytes, target: bytes) -> None:
-        """Add a symbolic link to it. Raises StoreFailed."""
+        """Add a symbolic link to a branch. Raises StoreFailed."""
         try:
             link = self._inside(name, path)
             link.parent.mkdir(parents=True, exist_ok=True)
@@ -108,7 +111,7 @@ class KeptFiles:
             raise _failed(self._path, error) from error
 
     def note(self, name: str, text: str) -> None:
-        """Write down beside it what its files do not show. Raises StoreFailed."""
+        """Write a notes file next to a branch, for metadata that its files do not show. Raises StoreFailed."""
         try:
             (self._path / (name + _NOTES)).write_text(text, encoding="utf-8")
             sync_file(self._path / (name + _NOTES))
@@ -116,7 +119,7 @@ class KeptFiles:
             raise _failed(self._path, error) from error
 
     def finish(self, name: str) -> None:
-        """It is complete. Raises StoreFailed."""
+        """Make a branch durable and rename it into place. Raises StoreFailed."""
         new = self._path / (name + _NEW)
         try:
             for folder, _, files in os.walk(new, topdown=False):
@@ -130,16 +133,17 @@ class KeptFiles:
             raise _failed(self._path, error) from error
 
     def _inside(self, name: str, path: bytes) -> Path:
-        """Names of a volume are never '..', nor empty; its paths have any length. Raises OSError.
+        """Map a volume path to a location inside an incomplete branch. Raises OSError.
 
-        Users say where links lead, and we may be root: nothing is written through one.
+        Path components are never '..' or empty, but a path can have any length. Users control symbolic link targets and
+        the daemon may run as root, so nothing is ever written through a link.
         """
         top = self._path / (name + _NEW)
         place = top / os.fsdecode(path.lstrip(b"/"))
         if len(os.fsencode(place)) <= _PATH_BYTES_MAX and path.count(b"/") <= _DEPTH_MAX and _is_direct(top, place):
             return place
         folder = path.rpartition(b"/")[0]
-        short = f"(too long {blake3(folder).hexdigest(16)})"  # of two with one, a link would stand for the other's file
+        short = f"(too long {blake3(folder).hexdigest(16)})"  # on a collision, a link could replace another file
         note, place = top / f"{short}.path", top / short / place.name
         if not (_is_direct(top, note) and _is_direct(top, place)):
             raise OSError(errno.ELOOP, f"{shown_name(path)} would be written through a symbolic link")
@@ -152,7 +156,7 @@ def _is_direct(top: Path, place: Path) -> bool:
 
 
 def _files(top: Path) -> Iterator[tuple[Path, int]]:
-    """All below a folder that are no folders, with their sizes; an operator may be taking them away."""
+    """Yield every non-directory below `top` with its size, tolerating concurrent deletion."""
     for folder, folders, names in os.walk(top):
         folders.sort()
         links = (one for one in folders if (Path(folder) / one).is_symlink())
@@ -166,4 +170,6 @@ def _shown(path: Path) -> str:
 
 
 def _failed(path: Path, error: OSError) -> StoreFailed:
-    return StoreFailed(f"{path}: {error.strerror}: what was never shipped cannot be kept there, so nothing replaces it")
+    return StoreFailed(
+        f"{path}: {error.strerror}: unshipped changes cannot be saved there, so they will not be overwritten"
+    )

@@ -1,8 +1,10 @@
-"""Shards that no record names, kept aside for a grace: the records may be the wrong ones.
+"""Quarantine for unreferenced shards, which are kept for a grace period in case the metadata is wrong.
 
-Whoever puts back an old copy of the metadata makes strays of all that was stored since. With the right copy they are
-named again, and come back. Rules: a file's time of modification says when it was put aside. Nothing is kept on a disk
-that runs short of room. Any thread may call. These raise OSError.
+Restoring an old copy of the metadata leaves every shard stored since then unreferenced. Once the correct copy is back,
+those shards are referenced again and are restored.
+
+A file's mtime records when it was quarantined. Nothing is kept on a disk that is short of space. All methods are
+thread-safe and raise OSError.
 """
 
 import os
@@ -17,38 +19,38 @@ from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_heade
 from dwd.model.errors import CorruptShard, FormatTooNew
 from dwd.placement.capacity import reserve_bytes
 
-GRACE_S: Final = 86_400.0  # a person has to notice that files are missing
-_KEPT_MAX: Final = 100_000  # of one brick; more are deleted at once
-_EXPIRED_AT_ONCE: Final = 256  # by one look at a brick, which must stay short
-_RESERVES: Final = 2  # a disk that has less free than so many is short: strays must not make a volume full
+GRACE_S: Final = 86_400.0  # long enough for someone to notice that files are missing
+_KEPT_MAX: Final = 100_000  # per brick; further shards are deleted immediately
+_EXPIRED_AT_ONCE: Final = 256  # deletions per brick probe, which must stay short
+_RESERVES: Final = 2  # a disk with less free space than this many reserves is short; quarantine must not fill a volume
 
 
 class KeptStrays:
-    """Those of one brick, in a folder of its own."""
+    """One brick's quarantine directory."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         found: list[tuple[float, str]] = []
         for path in folder.iterdir() if folder.is_dir() else ():
-            with suppress(FileNotFoundError):  # whoever else has the brick open deletes them, too
+            with suppress(FileNotFoundError):  # another process with the brick open may delete them too
                 found.append((path.lstat().st_mtime, path.name))
-        self._kept = deque(sorted(found))  # since when, and its name; the oldest first
+        self._kept = deque(sorted(found))  # (quarantine time, file name), oldest first
 
     def keep(self, path: Path) -> bool:
-        """Take a file out of its folder. False: it cannot be kept, and stays where it is."""
+        """Move a file into quarantine. Return False, leaving it in place, if it cannot be kept."""
         try:
             if len(self._kept) >= _KEPT_MAX or self._is_short() or path.is_symlink() or not path.is_file():
                 return False
             make_directories(self._folder)
             os.utime(path)
             path.rename(self._folder / path.name)
-        except OSError:  # deleting may work, or will say what is wrong
+        except OSError:  # the caller's deletion may succeed, or will report the error
             return False
         self._kept.append((time.time(), path.name))
         return True
 
     def expire(self) -> None:
-        """Delete some whose grace is over, or any if the disk is short."""
+        """Delete a batch of expired files, or of the oldest files if the disk is short of space."""
         is_short = bool(self._kept) and self._is_short()
         with suppress(IndexError):  # none is left
             for _ in range(_EXPIRED_AT_ONCE):
@@ -58,13 +60,14 @@ class KeptStrays:
                     (self._folder / self._kept.popleft()[1]).unlink()
 
     def names(self) -> list[str]:
-        """Of the files that are kept, and of some that were."""
+        """Return the names of the quarantined files. Some may have been removed since."""
         return [name for _, name in self._kept.copy()]
 
     def give_back(self, path: Path, digest: bytes) -> bool:
-        """Put a file where it was, durably, if it is kept and is of the segment with this digest.
+        """Durably restore a quarantined shard if it belongs to the segment with this digest.
 
-        Old metadata give out the ids of segments a second time: the name alone does not say what a shard is.
+        Return whether it was restored. The name alone does not identify a shard, because outdated metadata allocates
+        the same segment IDs again.
         """
         header = self._header_of(path.name)
         if header is None or header.digest != digest:

@@ -1,12 +1,13 @@
-"""Open the metadata of a volume: its log and its state store, and the mirrors of both; restore what is damaged.
+"""Opening and recovery of a volume's metadata: the log, the state store and their mirrors.
 
-Theory of operation. All copies that count got the same records in the same order, and none was acknowledged before
-it was on all of them. A crash can leave them with ends that differ, each a beginning of the longest: the shorter ones
-get the missing records. When the data folder's log or state store is missing or damaged, both are replaced by those of
-a mirror: its snapshot, and its log from there. A mirror that does not count any more is never looked at.
+All current copies received the same records in the same order, and no record was acknowledged before it was on all of
+them. A crash can leave them with different lengths, each a prefix of the longest; the missing records are then appended
+to the shorter ones. If the data directory's log or state store is missing or damaged, both are replaced from a mirror:
+its snapshot, and its log from that point on. A mirror that has been dropped from the mirror set is never read.
 
-A log that lost its end looks like one whose last write was cut short, and is taken as it is. If the state store has
-applied what is missing, a lone copy goes on from that: nobody else knows more.
+A log that has lost its tail looks like one whose last write was torn, and is accepted as it is. If the state store has
+applied the missing entries and there is no other copy, the log restarts from the store's state, because nothing newer
+exists.
 """
 
 import logging
@@ -44,7 +45,7 @@ _log = logging.getLogger(__name__)
 
 @attrs.frozen
 class OpenMetadata:
-    """All of it, open."""
+    """The open log, state store and mirrors of a volume."""
 
     wal: MirroredWal
     store: SqliteStore
@@ -54,7 +55,7 @@ class OpenMetadata:
 
 @attrs.frozen
 class _Own:
-    """What the data folder has."""
+    """The data directory's own log and state store."""
 
     wal: FileWal
     store: SqliteStore
@@ -73,16 +74,16 @@ class _Mirror:
 
 @contextmanager
 def open_metadata(folder: DataFolder, found: Found, wanted: int | None) -> Iterator[OpenMetadata]:
-    """Open log, state store and mirrors, restored from a mirror if they must be. Blocks.
+    """Open the log, state store and mirrors, restoring from a mirror if necessary. Blocks.
 
     Raises:
-        CorruptWal, CorruptStore: they are damaged, and no mirror has them.
-        DataBusy: another daemon serves the volume.
-        Refusal, Fault: a disk failed, or they are another's.
+        CorruptWal, CorruptStore: the metadata is damaged, and no mirror can replace it.
+        DataBusy: another daemon is serving the volume.
+        Refusal, Fault: a disk failed, or the metadata belongs to another volume.
     """
     with ExitStack() as stack:
         locks = _lock_copies(folder, found.identity)
-        stack.callback(_unlock, locks)  # also those that are taken later
+        stack.callback(_unlock, locks)  # also releases locks that are added later
         own, copies, lost = _open(folder, found)
         stack.callback(own.store.close)
         if found.held != found.identity:
@@ -95,11 +96,11 @@ def open_metadata(folder: DataFolder, found: Found, wanted: int | None) -> Itera
 
 
 def _lock_copies(folder: DataFolder, identity: VolumeIdentity) -> dict[BrickId, int]:
-    """Keep other daemons from all copies that are here. Raises DataBusy."""
+    """Lock every mirror that is present against other daemons. Raises DataBusy."""
     locks: dict[BrickId, int] = {}
     for place in identity.bricks:
         mirror = MirrorFolder.of(folder.brick(place.path))
-        if not os.path.isdir(mirror.path):  # Path.is_dir raises what a dead disk answers
+        if not os.path.isdir(mirror.path):  # Path.is_dir would raise the I/O error of a dead disk
             continue
         try:
             locks[place.id] = mirror.lock()
@@ -129,7 +130,7 @@ def _open(folder: DataFolder, found: Found) -> tuple[_Own, dict[BrickId, FileWal
             _check_reach(own, mirrors)
         except (CorruptWal, CorruptStore) as damage:
             _replace(folder, found, mirrors, lost, damage)
-            ReachFile(folder.reach).begin(WalEnd(0, 0))  # of another log
+            ReachFile(folder.reach).begin(WalEnd(0, 0))  # the old mark describes the replaced log
             own = _open_own(folder, identity)
         if _even_out(folder, identity, own, mirrors, lost):
             own.close()
@@ -145,7 +146,7 @@ def _replace(
     lost: Mapping[BrickId, str],
     damage: CorruptWal | CorruptStore,
 ) -> None:
-    """Put something sound in the place of what is damaged. Raises `damage`: there is nothing."""
+    """Replace the damaged log or state store. Raises `damage` if no intact source exists."""
     left = found.held is not None and not found.stale and not mirrors
     if left and _salvage(folder, found.identity, damage):
         return
@@ -162,15 +163,15 @@ def _check_current(found: Found) -> None:
     if found.held is None:
         raise CorruptWal(found.lost)
     if found.stale:
-        raise CorruptWal("the volume has gone on with another data folder since this one was used")
+        raise CorruptWal("this data directory is outdated: the volume has since been served from another one")
 
 
 def _open_own(folder: DataFolder, identity: VolumeIdentity, *, is_lone: bool = False) -> _Own:
     if identity.made and not has_wal(folder.wal):
-        raise CorruptWal(f"there is no log in {folder.wal}; restore it and the state store from one backup")
+        raise CorruptWal(f"there is no log in {folder.wal}; restore it and the state store from the same backup")
     check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
     with ExitStack() as opened:
-        # The log first: it is only looked at until all of it is known to be sound, and opening the store changes files.
+        # Open the log first: it is only read until it is known to be intact, whereas opening the store modifies files.
         wal, payloads = open_wal(folder.wal, identity.volume)
         opened.callback(wal.abandon)
         store = SqliteStore.open(folder.store, identity.volume)
@@ -186,10 +187,10 @@ def _open_own(folder: DataFolder, identity: VolumeIdentity, *, is_lone: bool = F
 
 
 def _begin_behind_state(wal: FileWal, recovery: Recovery, applied: LogIndex, node: NodeId) -> None:
-    """Let a log that lost its end begin anew behind what the state store has applied. Raises WalFault, NoSpace."""
+    """Restart a log that lost its tail after the state store's applied index. Raises WalFault, NoSpace."""
     _log.warning(
-        "the log lost its end: it stops at entry %d, and the state store has applied %d. It begins anew behind "
-        "that; if anything was changed after it, that is lost. See to the disk of the data folder",
+        "the log has lost its tail: it ends at entry %d, but the state store has applied entry %d. The log "
+        "restarts from there, and any later changes are lost. Check the data directory's disk",
         *(recovery.last_index, applied),
     )
     known = recovery.configurations
@@ -203,13 +204,14 @@ def _begin_behind_state(wal: FileWal, recovery: Recovery, applied: LogIndex, nod
 def recover(
     payloads: Iterable[tuple[int, bytes]], store: DurableStore, shelf: SnapshotShelf, trailing: int
 ) -> Recovery:
-    """Fold the records of a log; so many entries that the store has stay in memory, for followers. Blocks.
+    """Replay WAL records to rebuild the Raft log and hard state. Blocks.
 
-    A snapshot whose installation was cut short takes the place of the state now.
+    The last `trailing` applied entries are kept in memory for followers. An interrupted snapshot installation is
+    completed.
 
     Raises:
-        CorruptWal: a record cannot be read, or that snapshot is damaged or has gone.
-        CorruptStore: the snapshot is no state of this volume.
+        CorruptWal: a record cannot be read, or the snapshot to install is damaged or missing.
+        CorruptStore: the snapshot is not a valid state of this volume.
         StoreFailed: the disk failed.
     """
     recovery = Recovery(drop_to=LogIndex(max(0, store.applied_index - trailing)))
@@ -219,19 +221,21 @@ def recover(
     if manifest is not None and manifest.index > store.applied_index:
         path = shelf.find_whole(manifest.id)
         if path is None:
-            raise CorruptWal(f"the log goes on from a snapshot of entry {manifest.index}, which is damaged or gone")
+            raise CorruptWal(
+                f"the log continues from a snapshot at entry {manifest.index}, which is damaged or missing"
+            )
         store.write_replacement(path)
         store.end_replacement()
     return recovery
 
 
 def _check_reach(own: _Own, mirrors: Mapping[BrickId, _Mirror]) -> None:
-    """See that no mirror has gone on so far that our log cannot follow: then ours is from a backup."""
+    """Check that no mirror's log starts after the local log ends, as it would if the latter is a backup."""
     ours = own.wal.appended_sequence
     for brick, mirror in mirrors.items():
         if mirror.wal.first_sequence > ours:
             own.close()
-            raise CorruptWal(f"the log ends with record {ours}, and brick {brick} mirrors it from a later one on")
+            raise CorruptWal(f"the log ends at record {ours}, but the mirror on brick {brick} starts at a later record")
 
 
 def _open_mirrors(folder: DataFolder, found: Found) -> tuple[dict[BrickId, _Mirror], dict[BrickId, str]]:
@@ -252,7 +256,7 @@ def _open_mirrors(folder: DataFolder, found: Found) -> tuple[dict[BrickId, _Mirr
 def _open_mirror(path: Path, identity: VolumeIdentity, brick: BrickId) -> _Mirror:
     superblock = brick_at(path)
     if superblock is None or (superblock.volume, superblock.brick) != (identity.volume, brick):
-        raise BrickFault(f"{path}: the brick is not there")
+        raise BrickFault(f"{path}: the brick is missing")
     folder = MirrorFolder.of(path)
     folder.check_there()
     if not has_wal(folder.wal):
@@ -261,9 +265,9 @@ def _open_mirror(path: Path, identity: VolumeIdentity, brick: BrickId) -> _Mirro
 
 
 def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | CorruptStore) -> bool:
-    """Let a replica's log begin anew behind the damage, if the state store has all that was before.
+    """Restart a replica's log after the damaged part, if the state store has applied everything before.
 
-    False: not so, and nothing was changed. Raises StoreFailed.
+    Return False, changing nothing, if that is not possible. Raises StoreFailed.
     """
     if not folder.in_cluster or not isinstance(damage, CorruptWal):
         return False
@@ -272,7 +276,7 @@ def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | 
         records = sound_records(folder.wal, identity.volume)
         store = SqliteStore.open(folder.store, identity.volume)
         applied = store.applied_index
-        store.close()  # nothing is left beside its file
+        store.close()  # closing leaves no side files next to the database
         if not is_enough(records, applied):
             return False
         target = folder.begin_restoring()
@@ -285,7 +289,7 @@ def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | 
         return False
     folder.end_restoring()
     _log.warning(
-        "%s; the state after command %d is whole: the log begins anew with record %d", damage, applied, records[0][0]
+        "%s; the state as of command %d is intact, so the log restarts at record %d", damage, applied, records[0][0]
     )
     return True
 
@@ -297,7 +301,7 @@ def _restore(
     lost: Mapping[BrickId, str],
     damage: CorruptWal | CorruptStore,
 ) -> None:
-    """Put a mirror's log and snapshot in the places of ours. Raises `damage` if no mirror is sound."""
+    """Replace the local log and state store from a mirror. Raises `damage` if no mirror is intact."""
     reasons = dict(lost)
     for brick, mirror in sorted(mirrors.items(), key=lambda item: -item[1].wal.appended_sequence):
         target = folder.begin_restoring()
@@ -309,19 +313,19 @@ def _restore(
             continue
         folder.end_restoring()
         _log.warning(
-            "%s; restored from the mirror on brick %d: the state after command %d, and the log to record %d",
+            "%s; restored from the mirror on brick %d: the state as of command %d, and the log up to record %d",
             *(damage, brick, applied, mirror.wal.appended_sequence),
         )
         return
     if not reasons and folder.in_cluster and isinstance(damage, CorruptWal):
         raise CorruptWal(
-            f"{damage}. In a cluster: this node may have voted for, or acknowledged, what it lost; "
-            "remove it there (dwd node remove), and let it join anew with an empty data folder"
+            f"{damage}. This cluster node may have lost votes or entries that it acknowledged; remove it from the "
+            "cluster (dwd node remove), then rejoin it with an empty data directory"
         ) from damage
     if not reasons:
         raise damage
     told = "; ".join(f"brick {brick}: {reason}" for brick, reason in sorted(reasons.items()))
-    raise type(damage)(f"{damage}; and no mirror that counts can be used: {told}") from damage
+    raise type(damage)(f"{damage}; no current mirror can be used either: {told}") from damage
 
 
 def _even_out(
@@ -331,7 +335,7 @@ def _even_out(
     mirrors: dict[BrickId, _Mirror],
     lost: dict[BrickId, str],
 ) -> bool:
-    """Give every copy the records that the longest has; whether our own got some."""
+    """Extend every copy of the log to match the longest. Return whether the local log was extended."""
     ends = {folder.wal: own.wal.appended_sequence}
     ends |= {mirror.folder.wal: mirror.wal.appended_sequence for mirror in mirrors.values()}
     longest = max(ends, key=lambda path: ends[path])
@@ -350,8 +354,8 @@ def _extend(wal: FileWal, source: Path, identity: VolumeIdentity, end: int) -> b
         return False
     last = wal.appended_sequence
     records = records_after(source, identity.volume, last - 1)
-    if next(records)[0] != last:  # both must have it: a log may begin with a record that stands for those before
-        raise CorruptWal(f"{source} does not reach back to record {last}")
+    if next(records)[0] != last:  # both logs must have it: a log's first record may stand for all earlier ones
+        raise CorruptWal(f"{source} does not go back as far as record {last}")
     for _, payload in records:
         wal.append(payload)
     return True

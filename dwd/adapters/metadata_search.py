@@ -1,6 +1,6 @@
-"""Find a volume: by the identity in its data folder, or, if that is lost, by what its bricks say.
+"""Volume discovery, from the data directory's identity or, if that is lost, from the bricks.
 
-Nothing is changed here.
+Nothing in this module modifies any file.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,30 +21,32 @@ _BRICKS = "bricks"
 
 @attrs.frozen
 class Found:
-    """A volume, and what is known of its copies."""
+    """A discovered volume and the state of its metadata copies."""
 
     identity: VolumeIdentity
-    newest: MirrorSet | None  # of all that say which copies count
-    own: MirrorSet | None  # what the data folder says
-    held: VolumeIdentity | None  # what the data folder's identity says; None: it is lost
-    lost: str = ""  # what is wrong with it
+    newest: MirrorSet | None  # the newest mirror set found anywhere
+    own: MirrorSet | None  # the data directory's mirror set
+    held: VolumeIdentity | None  # the data directory's identity; None if it is lost
+    lost: str = ""  # why the identity is unusable
 
     @property
     def counted(self) -> frozenset[BrickId]:
-        """The mirrors that hold everything, as the newest set says."""
+        """The bricks that hold a complete mirror, according to the newest mirror set."""
         return frozenset(() if self.newest is None else self.newest.bricks)
 
     @property
     def stale(self) -> bool:
-        """Whether the volume went on without this data folder: what it holds is old."""
+        """Whether the data directory is outdated because the volume has since run without it."""
         return self.own is not None and self.newest is not None and self.own.generation < self.newest.generation
 
 
 def find_volume(data: Path, named: Sequence[Path]) -> Found | None:
-    """The volume of a data folder; where the folder has lost it, that of the named bricks, or of those below it.
+    """Find a data directory's volume, or return None if it has none.
+
+    If the directory has lost its identity, search the `named` bricks, or else those in DATA/bricks.
 
     Raises:
-        CorruptIdentity, FormatTooNew, VolumeMismatch: there is something, but no volume that can be opened.
+        CorruptIdentity, FormatTooNew, VolumeMismatch: files exist, but no volume can be opened from them.
     """
     failure: CorruptIdentity | VolumeMismatch | None = None
     identity: VolumeIdentity | None = None
@@ -66,8 +68,8 @@ def find_volume(data: Path, named: Sequence[Path]) -> Found | None:
         return None
     volumes = {found.identity.volume for found in _sets(places)}
     if len(volumes) > 1:
-        raise VolumeMismatch(f"the bricks are of {len(volumes)} volumes; name those of one")
-    lost = str(failure) if failure is not None else f"{data} has no identity"
+        raise VolumeMismatch(f"the bricks belong to {len(volumes)} different volumes; specify the bricks of only one")
+    lost = str(failure) if failure is not None else f"{data} has no identity file"
     return Found(_where_found(newest.identity, data, places), newest, None, None, lost)
 
 
@@ -89,7 +91,7 @@ def _sets(places: Sequence[Path]) -> Iterator[MirrorSet]:
 
 
 def _where_found(identity: VolumeIdentity, data: Path, places: Sequence[Path]) -> VolumeIdentity:
-    """The identity with the paths where its bricks are now."""
+    """Return the identity with its brick paths updated to the bricks' current locations."""
     here = {(brick.volume, brick.brick): path for path in places if (brick := brick_at(path)) is not None}
     moved: list[BrickPlace] = []
     for place in identity.bricks:
@@ -101,5 +103,5 @@ def _where_found(identity: VolumeIdentity, data: Path, places: Sequence[Path]) -
 
 
 def _written(data: Path, path: Path) -> str:
-    """Below the data folder a path is relative: the folder may be moved."""
+    """Return the path to store: relative if inside the data directory, so that the latter can be moved."""
     return written_path(str(path.relative_to(data) if path.is_relative_to(data) else path))

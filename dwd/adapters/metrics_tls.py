@@ -1,8 +1,8 @@
-"""Mutual TLS for the pages by which a node is watched, by certificates of the cluster's own authority.
+"""Mutual TLS for a node's monitoring endpoints, using the cluster's certificate authority (CA).
 
-Rules: who reads shows a certificate for reading figures, which no node takes for a node's; what the node shows has the
-name SERVER_NAME, for programs that know a server by its name. It is made anew each RENEW_S and when another authority
-signs, and its key is never on a disk. A node without the authority's key (a witness) cannot serve so.
+Clients present a metrics certificate, which is never accepted as a node certificate. The server certificate has the DNS
+name SERVER_NAME, for clients that verify host names. It is reissued every RENEW_S seconds and whenever the signing CA
+changes, and its key is never written to disk. A witness has no CA key and so cannot serve these endpoints over TLS.
 """
 
 import os
@@ -33,10 +33,15 @@ _FILES: Final = ("ca.pem", "metrics.pem", "metrics.key")
 
 
 class MetricsTls:
-    """What secures the connections of one listener."""
+    """The TLS server side of one monitoring listener."""
 
     def __init__(self, data: Path, volume: VolumeId, clock: WallClock) -> None:
-        """Raises BadConfig: this node has no certificates to give; CorruptIdentity: it cannot read them."""
+        """Issue the first server certificate.
+
+        Raises:
+            BadConfig: this node cannot issue certificates.
+            CorruptIdentity: the CA files cannot be read.
+        """
         self._authority = authority_of(data, volume, clock)
         self._data = data
         self._reading = trio.CapacityLimiter(1)
@@ -46,10 +51,10 @@ class MetricsTls:
         self._context = self._made(self._authority)
 
     async def secure(self, stream: trio.SocketStream) -> trio.abc.Stream:
-        """Do the handshake. What fails leaves the stream to be closed.
+        """Perform the TLS handshake. On failure, the caller must close the stream.
 
         Raises:
-            Unreachable, NotTrusted: of who asks.
+            Unreachable, NotTrusted: the client failed the handshake or is not authorized.
             BadConfig, CorruptIdentity: see authority_of().
         """
         await self._renew()
@@ -58,13 +63,17 @@ class MetricsTls:
             with trio.fail_after(SHAKE_S_MAX):
                 await secured.do_handshake()
         except (trio.BrokenResourceError, trio.TooSlowError) as error:
-            raise Unreachable("whoever asks shows no certificate of this cluster, or speaks no TLS 1.3") from error
+            raise Unreachable(
+                "the client presented no certificate from this cluster, or does not support TLS 1.3"
+            ) from error
         if not certificates.may_read_metrics(secured.getpeercert(binary_form=True), self._volume):
-            raise NotTrusted("the certificate is not one for reading figures: `dwd metrics certificate` makes them")
+            raise NotTrusted(
+                "the certificate does not grant access to metrics; create one with `dwd metrics certificate`"
+            )
         return secured
 
     async def _renew(self) -> None:
-        """While the disk hangs, the authority is the one that was read last."""
+        """Reissue the server certificate if it is due. If the disk hangs, use the last CA that was read."""
         authority = self._authority
         with trio.move_on_after(_READ_S_MAX):
             read = partial(authority_of, self._data, self._volume, self._clock)
@@ -80,34 +89,34 @@ class MetricsTls:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=authority.certificate.decode("ascii"))
-        context.num_tickets = 0  # nobody resumes
+        context.num_tickets = 0  # sessions are never resumed
         with _in_memory(certificate + key) as path:
             context.load_cert_chain(path)
         return context
 
 
 def authority_of(data: Path, volume: VolumeId, clock: WallClock) -> Authority:
-    """The cluster's authority, with its key.
+    """Return the cluster's signing CA, including its key.
 
     Raises:
-        BadConfig: the node is none of a cluster, or a witness.
-        CorruptIdentity: its files cannot be read.
+        BadConfig: the node does not belong to a cluster, or is a witness.
+        CorruptIdentity: the CA files cannot be read.
     """
     folder = ClusterFolder(data)
     if not folder.exists:
-        raise BadConfig(f"{data} is no node of a cluster, and has no certificates: `dwd token create` makes it one")
+        raise BadConfig(f"{data} is not a cluster node and has no certificates; run `dwd token create` to make it one")
     issuer = folder.issuer(volume, clock)
     if not issuer.ca_key:
-        raise BadConfig(f"{data} is a witness, which issues no certificates: ask another node")
+        raise BadConfig(f"{data} is a witness and cannot issue certificates; use another node")
     return Authority(issuer.ca, issuer.ca_key)
 
 
 def write_reader(data: Path, volume: VolumeId, clock: WallClock, folder: Path) -> list[Path]:
-    """Write what whoever reads figures needs: the authority's certificate, one of its own, and its key.
+    """Write the CA certificate, client certificate and key for a metrics client; return their paths.
 
     Raises:
         BadConfig, CorruptIdentity: see authority_of().
-        StoreFailed: it cannot be written.
+        StoreFailed: the files cannot be written.
     """
     authority = authority_of(data, volume, clock)
     certificate, key = certificates.issue_metrics(authority, volume, clock.now_ns(), READER_DAYS, server_name=None)
@@ -117,17 +126,17 @@ def write_reader(data: Path, volume: VolumeId, clock: WallClock, folder: Path) -
         for path, content in zip(paths, (authority.certificate, certificate, key), strict=True):
             replace_file(path, content)
     except OSError as error:
-        raise StoreFailed(f"{folder}: {error.strerror}; name a folder that can be written") from error
+        raise StoreFailed(f"{folder}: {error.strerror}; specify a writable directory") from error
     return paths
 
 
 @contextmanager
 def _in_memory(content: bytes) -> Iterator[str]:
-    """A path for a library that wants one."""
+    """Yield the path of an in-memory file with this content, for a library that requires a path."""
     fd = os.memfd_create("dwfs", os.MFD_CLOEXEC)
     try:
         if os.write(fd, content) != len(content):
-            raise CorruptIdentity("there is no memory for a key")
+            raise CorruptIdentity("not enough memory to hold the TLS key")
         yield f"/proc/self/fd/{fd}"
     finally:
         os.close(fd)

@@ -1,7 +1,8 @@
-"""What an operator told this node, in its data folder: the budget of `dwd heal set`, and what is muted.
+"""Operator settings stored in the data directory: the `dwd heal set` budget and muted findings.
 
-Node-local: the budget spares this node's disks and network; a finding is what this node sees, and the one that nobody
-leads must be mutable while nobody leads. Losing such a file costs no byte, so it never stops a start.
+Both are local to the node. The budget protects this node's disks and network. Findings are this node's own
+observations, and the finding that there is no leader must be mutable while there is none. Losing one of these files
+loses no data, so it never prevents startup.
 """
 
 import logging
@@ -23,16 +24,16 @@ _T = TypeVar("_T")
 
 @attrs.frozen
 class OperatorFile(Generic[_T]):
-    """One value. Its calls block."""
+    """A file that holds one setting. Its methods block."""
 
     _path: Path
     _encode: Callable[[_T], bytes]
     _decode: Callable[[bytes], _T]
     _untold: _T
-    _consequence: str  # of a file that cannot be read
+    _consequence: str  # text for the log message when the file is unreadable
 
     def read(self) -> _T:
-        """What it says; one that cannot be read says nothing, and the log says so."""
+        """Return the stored value, or the default if the file is missing or unreadable (which is logged)."""
         try:
             return self._decode(read_small(self._path))
         except FileNotFoundError:
@@ -42,18 +43,18 @@ class OperatorFile(Generic[_T]):
             return self._untold
 
     def write(self, value: _T) -> None:
-        """Keep it. Raises StoreFailed."""
+        """Store the value. Raises StoreFailed."""
         try:
             replace_file(self._path, self._encode(value))
         except OSError as error:
-            raise StoreFailed(f"{self._path}: {error.strerror}; what was set before stays") from error
+            raise StoreFailed(f"{self._path}: {error.strerror}; the previous setting remains in effect") from error
 
 
 def budget_file(data: Path) -> OperatorFile[Budget]:
-    """Of a data folder."""
-    return OperatorFile(data / BUDGET, encode_budget, decode_budget, Budget(), "give `dwd heal set` again")
+    """Return the budget file of a data directory."""
+    return OperatorFile(data / BUDGET, encode_budget, decode_budget, Budget(), "run `dwd heal set` again")
 
 
 def mute_file(data: Path) -> OperatorFile[Mutes]:
-    """Of a data folder."""
+    """Return the mutes file of a data directory."""
     return OperatorFile(data / MUTES, encode_mutes, decode_mutes, Mutes(), "nothing is muted")

@@ -1,4 +1,4 @@
-"""Other nodes (the ports Outbox, ReplicaCalls and PeerCalls) and regions (RegionCalls), if there are links or not."""
+"""Calls to peers (`Outbox`, `ReplicaCalls`, `PeerCalls`) and regions (`RegionCalls`), with or without links."""
 
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -22,7 +22,7 @@ from dwd.wire.peer_messages import (
 )
 from dwd.wire.region_messages import RegionRequest
 
-if TYPE_CHECKING:  # it takes a library for certificates, which a node that is alone does not load
+if TYPE_CHECKING:  # these import the cryptography library, which a standalone node does not load
     from dwd.adapters.peer_links import PeerLinks
     from dwd.adapters.region_links import RegionLinks
 
@@ -34,29 +34,29 @@ _Reply = TypeVar("_Reply", bound=PeerReply)
 
 
 class Others:
-    """A node that never listened has no links."""
+    """Calls to the other nodes of the cluster. `links` is None until this node has listened for peers."""
 
     def __init__(self) -> None:
         self.links: PeerLinks | None = None
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send what consensus says."""
+        """Send Raft messages."""
         if self.links is not None:
             self.links.send(messages)
 
     def call(
         self, node: NodeId, request: PeerRequest, done: Callable[[PeerReply | DwError, bytes], None], timeout_s: float
     ) -> None:
-        """Ask without waiting. `done` gets the reply and its payload, or the peer's failure, or Unreachable."""
+        """Send a request without waiting. `done` gets the reply and payload, the peer's error, or Unreachable."""
         if self.links is None:
-            done(Unreachable(f"node {node}: this node has no links"), b"")
+            done(Unreachable(f"node {node}: this node has no peer connections"), b"")
         else:
             self.links.call(node, request, done, timeout_s)
 
     async def ask(self, node: NodeId, request: PeerRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
-        """Ask and wait; the reply and its payload. Raises what call() hands out."""
+        """Send a request and return the reply and its payload. Raises the errors that call() reports."""
         if self.links is None:
-            raise Unreachable(f"node {node}: this node has no links")
+            raise Unreachable(f"node {node}: this node has no peer connections")
         return await self.links.ask(node, request, timeout_s)
 
     async def _ask(
@@ -64,36 +64,41 @@ class Others:
     ) -> tuple[_Reply, bytes]:
         reply, payload = await self.ask(node, request, timeout_s)
         if not isinstance(reply, kind):
-            raise BadRequest(f"node {node} answers {type(request).__name__} with {type(reply).__name__}")
+            raise BadRequest(
+                f"node {node} sent an unexpected reply to {type(request).__name__}: {type(reply).__name__}"
+            )
         return reply, payload
 
     async def snapshot_chunk(self, node: NodeId, snapshot: bytes, offset: int) -> bytes:
-        """The bytes of a snapshot's content from an offset on: some, or none at its end."""
+        """Fetch a chunk of a snapshot, starting at `offset`. The result is empty at the end."""
         return (await self._ask(node, FetchSnapshot(snapshot, offset), SnapshotPiece, _PIECE_S_MAX))[1]
 
     async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:
-        """What a replica's window of the log that ends here came to; empty: it does not know; None: not yet."""
+        """Fetch a replica's state hash for the log window that ends at `end`.
+
+        The result is empty if the replica does not know the hash, and None if it has not reached `end` yet.
+        """
         reply, _ = await self._ask(node, AskStateHash(end), StateHash)
         return None if reply.to_come else reply.digest + reply.rows
 
     async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
-        """Tell a replica what that window came to on most of them, and who differs: those end themselves."""
+        """Send a replica the majority's hash for a window and the diverged nodes, which then shut down."""
         outcomes, rows = hash_parts(digest)
         await self._ask(node, JudgedState(end, outcomes, tuple(odd), rows), PeerDone)
 
     async def answer_of(self, node: NodeId, verb: str, arguments: bytes) -> bytes:
-        """The report of a verb that another node answers."""
+        """Run an admin command on another node and return its encoded response."""
         return (await self._ask(node, AdminCall(verb, arguments), AdminAnswer, _VERB_S_MAX))[0].report
 
 
 class OtherRegions:
-    """The port RegionCalls. A node that never listened has no links."""
+    """The `RegionCalls` implementation. `links` is None until this node has listened for peers."""
 
     def __init__(self) -> None:
         self.links: RegionLinks | None = None
 
     async def ask(self, region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
-        """Ask one of its nodes, and wait."""
+        """Send a request to any node of a region and return the reply and its payload."""
         if self.links is None:
-            raise Unreachable(f"region {region}: this node has no links")
+            raise Unreachable(f"region {region}: this node has no connections to other regions")
         return await self.links.ask(region, request, timeout_s)

@@ -1,7 +1,7 @@
-"""Spans to a collector: one POST for each batch, over HTTP/1.1 by h11.
+"""OTLP/HTTP span exporter: one HTTP/1.1 POST per batch, using h11.
 
-Rules: a connection for each batch, over within SEND_S_MAX; of the answer only the status counts. Where the collector
-stands is a setting of the operator's, and its answer is read up to a bound.
+Each batch uses its own connection and must complete within SEND_S_MAX seconds. The operator configures the collector's
+address. Only the response status is used, and the amount of response data read is limited.
 """
 
 import ssl
@@ -22,23 +22,23 @@ _WORTH_ANOTHER: Final = frozenset({408, 429, 500, 502, 503, 504})
 
 
 async def send_spans(endpoint: SplitResult, body: bytes) -> None:
-    """Give a batch to the collector.
+    """Send a batch of spans to the collector.
 
     Raises:
-        Unreachable: it is down, slow or overloaded: later perhaps.
-        BadRequest: it does not want it.
+        Unreachable: the collector is down, slow or overloaded; a retry may succeed.
+        BadRequest: the collector rejected the batch.
     """
     try:
         with trio.fail_after(SEND_S_MAX):
             status = await _post(endpoint, body)
     except trio.TooSlowError as error:
-        raise Unreachable(f"the collector has not taken spans within {SEND_S_MAX:.0f} s") from error
+        raise Unreachable(f"the collector did not accept the spans within {SEND_S_MAX:.0f} s") from error
     except (OSError, trio.BrokenResourceError, h11.ProtocolError) as error:
         raise Unreachable(f"the collector cannot be reached: {error}") from error
     if status in _WORTH_ANOTHER:
-        raise Unreachable(f"the collector answers {status}")
+        raise Unreachable(f"the collector returned HTTP status {status}")
     if status not in _TAKEN:
-        raise BadRequest(f"the collector answers {status}")
+        raise BadRequest(f"the collector returned HTTP status {status}")
 
 
 async def _post(endpoint: SplitResult, body: bytes) -> int:
@@ -53,7 +53,7 @@ async def _post(endpoint: SplitResult, body: bytes) -> int:
 
 
 async def read_status(http: h11.Connection, stream: trio.abc.ReceiveStream) -> int:
-    """Of the answer to what was sent. Raises h11.RemoteProtocolError, and what the stream raises."""
+    """Read the response and return its status code. Raises h11.RemoteProtocolError and stream errors."""
     received = 0
     while True:
         event = http.next_event()
@@ -63,10 +63,10 @@ async def read_status(http: h11.Connection, stream: trio.abc.ReceiveStream) -> i
             data = await stream.receive_some(_READ_BYTES)
             received += len(data)
             if received > _ANSWER_BYTES_MAX:
-                raise h11.RemoteProtocolError("its answer has no end")
+                raise h11.RemoteProtocolError("the response is too long")
             http.receive_data(bytes(data))
         elif isinstance(event, h11.ConnectionClosed):
-            raise h11.RemoteProtocolError("it hung up before it answered")
+            raise h11.RemoteProtocolError("the connection was closed before a response arrived")
 
 
 def _request(http: h11.Connection, endpoint: SplitResult, body: bytes) -> bytes:

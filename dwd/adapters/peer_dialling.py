@@ -1,4 +1,4 @@
-"""Call another daemon: connect, TLS, greeting. What comes back may be used at once."""
+"""Outgoing connections to other daemons: TCP connect, TLS handshake and protocol handshake."""
 
 import os
 import socket
@@ -26,30 +26,30 @@ from dwd.wire.peer_messages import (
     encode_peer,
 )
 
-CONNECT_S_MAX: Final = 2.0  # a way that was cut is found open again soon: TCP itself asks less and less often
-DIAL_S_MAX: Final = 5.0  # all of it
+CONNECT_S_MAX: Final = 2.0  # short, to notice a restored route quickly: TCP's own retries back off
+DIAL_S_MAX: Final = 5.0  # for the connection and both handshakes together
 _ANSWER_BYTES_MAX: Final = 16 * KIB
 
 
 @attrs.frozen
 class Whom:
-    """Who is to be called, and where."""
+    """The node to connect to, and its address."""
 
     node: NodeId
     address: str
 
     def __str__(self) -> str:
-        """As people are told; of another region any node will do, and has no number here."""
+        """Describe the peer for messages. The node ID is 0 when any node of a remote region will do."""
         return f"node {self.node} at {self.address}" if self.node else f"the node at {self.address}"
 
 
 async def dial(whom: Whom, credentials: Credentials, purpose: Purpose) -> TlsStream:
-    """A greeted connection.
+    """Connect to a peer and return the stream once both handshakes are complete.
 
     Raises:
-        Unreachable: there is no connection, or no answer in time.
-        NotTrusted: somebody else answers there.
-        Refusal, Fault: the other daemon's, such as NotAMember and ProtocolMismatch.
+        Unreachable: the connection failed or timed out.
+        NotTrusted: the peer is not the expected node.
+        Refusal, Fault: an error from the peer, such as NotAMember or ProtocolMismatch.
     """
     where = str(whom)
     try:
@@ -62,22 +62,25 @@ async def dial(whom: Whom, credentials: Credentials, purpose: Purpose) -> TlsStr
                 stream.close()
                 raise
     except trio.TooSlowError as error:
-        raise Unreachable(f"{where} has not answered for {DIAL_S_MAX:.0f} s") from error
+        raise Unreachable(f"{where} did not respond within {DIAL_S_MAX:.0f} s") from error
     return stream
 
 
 def hello(credentials: Credentials, purpose: Purpose) -> PeerHello:
-    """What this node says first."""
+    """Build the handshake message that this node sends first."""
     return PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose)
 
 
 def check_welcome(body: bytes) -> int:
-    """The version that both speak. Raises what the other daemon refused us for; BadRequest: it speaks another."""
+    """Decode the handshake reply and return the negotiated protocol version.
+
+    Raises the peer's error if it refused the connection, or BadRequest if the reply is invalid.
+    """
     answer = decode_peer_reply(body)
     if isinstance(answer, PeerFailed):
         raise revived(answer)
     if not isinstance(answer, PeerWelcome):
-        raise BadRequest(f"{type(answer).__name__} is no answer to a greeting")
+        raise BadRequest(f"{type(answer).__name__} is not a valid handshake reply")
     return answer.protocol
 
 
@@ -87,10 +90,10 @@ async def _connected(whom: Whom, where: str) -> socket.socket:
         with trio.fail_after(CONNECT_S_MAX):
             found = await trio.open_tcp_stream(address.host, address.port)
     except trio.TooSlowError as error:
-        raise Unreachable(f"{where}: no answer to a connection for {CONNECT_S_MAX:.0f} s") from error
+        raise Unreachable(f"{where}: the connection timed out after {CONNECT_S_MAX:.0f} s") from error
     except OSError as error:
         raise Unreachable(f"{where}: {_reason(error)}") from error
-    except BadConfig as error:  # an older version has admitted it
+    except BadConfig as error:  # an invalid address that an older version accepted
         raise Unreachable(f"{where}: {error}") from error
     return socket.socket(fileno=found.socket.detach())
 
@@ -104,7 +107,7 @@ def _wrapped(connection: socket.socket, credentials: Credentials, where: str, no
 
 
 def _reason(error: OSError) -> str:
-    """Why the last of a name's addresses could not be reached; trio wraps what the system said."""
+    """Return the OS error text for the last address tried, unwrapping trio's exception groups."""
     cause: BaseException | None = error
     while isinstance(cause, BaseExceptionGroup) or (isinstance(cause, OSError) and cause.strerror is None):
         cause = cause.exceptions[-1] if isinstance(cause, BaseExceptionGroup) else cause.__cause__
@@ -112,7 +115,7 @@ def _reason(error: OSError) -> str:
         return str(error)
     if isinstance(cause, socket.gaierror) or cause.errno is None:
         return str(cause.strerror or cause)
-    return os.strerror(cause.errno)  # the text that trio gave it has the address once more
+    return os.strerror(cause.errno)  # trio's message would repeat the address
 
 
 async def _greet(stream: TlsStream, credentials: Credentials, purpose: Purpose) -> int:
@@ -124,7 +127,7 @@ async def _greet(stream: TlsStream, credentials: Credentials, purpose: Purpose) 
         while True:
             count = await stream.receive_into(reader.space())
             if not count:
-                raise Unreachable(f"{stream.remote} hung up")
+                raise Unreachable(f"{stream.remote} closed the connection")
             answers = reader.received(count)
             if answers:
                 return check_welcome(answers[0].body)

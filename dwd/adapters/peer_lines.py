@@ -1,7 +1,8 @@
-"""The lines to one peer: a connection for a purpose, dialled, used until it breaks, and dialled again.
+"""Persistent connections to one peer: one per purpose, reconnected whenever it fails.
 
-Rules: nothing here blocks whoever sends or asks. What cannot be sent is dropped, and said. A call is answered once: by
-the peer, by its time-out, or by the end of the connection. A peer that answers nothing is hung up on.
+Sending never blocks the caller. A message that cannot be sent is dropped, and the drop is reported. Each call completes
+exactly once: with the peer's reply, a timeout, or the loss of the connection. A peer that sends nothing at all is
+disconnected.
 """
 
 import random
@@ -37,22 +38,23 @@ from dwd.wire.peer_messages import (
 from dwd.wire.region_messages import SegmentBytes
 
 _BACK_OFF_S_MIN: Final = 0.05
-_BACK_OFF_S_MAX: Final = 2.0  # a peer that comes back wakes the line itself, if it can reach us
-_REFUSED_S: Final = 30.0  # from a peer that wants nothing of us, such as one that knows that this node was removed
-_OUTBOX_BYTES_MAX: Final = 32 * MIB  # Raft's messages: drop, twice what is in flight to one follower; calls: Overloaded
-_CALLS_MAX: Final = 4096  # refuse: Overloaded
-_STALLED_S: Final = 2.0  # hang up: a call has ended by its time-out, and for so long at least nothing at all has come
-_DRAIN_S_MAX: Final = 2.0  # hang up, to dial anew: what was forwarded has been answered by then, or is sent again
-_SWEEP_S: Final = 0.1  # a time-out is noticed so much later
+_BACK_OFF_S_MAX: Final = 2.0  # a peer that comes back triggers an immediate reconnect by contacting this node
+_REFUSED_S: Final = 30.0  # retry delay after a refusal, for example from a peer that knows this node was removed
+# beyond this, Raft messages are dropped and calls fail with Overloaded; twice what can be in flight to one follower
+_OUTBOX_BYTES_MAX: Final = 32 * MIB
+_CALLS_MAX: Final = 4096  # further calls fail with Overloaded
+_STALLED_S: Final = 2.0  # disconnect if a call has timed out and nothing has arrived for at least this long
+_DRAIN_S_MAX: Final = 2.0  # reconnect after this long; forwarded requests have been answered by then, or are sent again
+_SWEEP_S: Final = 0.1  # resolution of call timeouts
 
 Done: TypeAlias = Callable[[PeerReply | DwError, bytes], None]
 
 
 class PeerLine:
-    """What both kinds have in common: dialling."""
+    """The base class for Raft and RPC connections, which handles connecting and reconnecting."""
 
     purpose: Purpose
-    refused_s = _REFUSED_S  # to wait after a refusal
+    refused_s = _REFUSED_S  # retry delay after a refusal
 
     def __init__(self, whom: Whom, credentials: Credentials) -> None:
         self.whom = whom
@@ -60,47 +62,47 @@ class PeerLine:
         self._woken = trio.Event()
         self._scope = trio.CancelScope()
         self._stream: TlsStream | None = None
-        self._renewing = False  # another connection is to take the place of this one
-        self._shown: object = None  # the context of the connection, or of the one that is being made
+        self._renewing = False  # this connection is about to be replaced
+        self._shown: object = None  # the TLS context of the current or pending connection
         self.since = trio.current_time()
-        self.problem: str | None = None  # why it could not be dialled, or broke; None: it works, or was not tried yet
-        self.refusal: Refusal | None = None  # if that is why
+        self.problem: str | None = None  # why connecting failed or the connection was lost; None if it is up or untried
+        self.refusal: Refusal | None = None  # set if the problem is a refusal
 
     @property
     def is_up(self) -> bool:
-        """Whether there is a connection."""
+        """Whether the connection is established."""
         return self._stream is not None
 
     @property
     def protocol(self) -> int:
-        """The version that is spoken; 0: there is no connection."""
+        """The negotiated protocol version, or 0 if not connected."""
         return 0 if self._stream is None else self._stream.protocol
 
     def _next(self) -> Whom:
-        """Whom to dial now."""
+        """Return the peer to connect to next."""
         return self.whom
 
     def wake(self) -> None:
-        """Dial at once if it is waiting to."""
+        """Reconnect immediately if waiting to retry."""
         self._woken.set()
 
     @property
     def is_current(self) -> bool:
-        """Whether what it shows, or is about to, is what this node shows now."""
+        """Whether the current or pending connection uses the node's current credentials."""
         return self._shown is None or self._shown is self._credentials.client
 
     def renew(self) -> None:
-        """Dial anew if it is not current."""
+        """Reconnect if the connection uses outdated credentials."""
         if self._stream is not None and not self.is_current:
             self._renewing = True
             self._drain()
 
     def _drain(self) -> None:
-        """Break the connection for another, as soon as that costs nobody anything."""
+        """Close the connection for replacement as soon as no work would be lost."""
         self._break()
 
     async def run(self) -> None:
-        """Keep the connection, until cancelled."""
+        """Maintain the connection until cancelled."""
         wait = _BACK_OFF_S_MIN
         while True:
             self._woken, self._shown = trio.Event(), self._credentials.client
@@ -118,10 +120,10 @@ class PeerLine:
                     self._renewing = False
                     continue
             self._shown = None
-            with trio.move_on_after(wait * random.uniform(0.5, 1.0)):  # noqa: S311 - so that not all dial at once
+            with trio.move_on_after(wait * random.uniform(0.5, 1.0)):  # noqa: S311  # jitter
                 await self._woken.wait()
                 wait = _BACK_OFF_S_MIN
-            wait = min(2 * wait, _BACK_OFF_S_MAX)  # after a refusal, too: there may be another reason by then
+            wait = min(2 * wait, _BACK_OFF_S_MAX)  # also after a refusal: the next failure may have a different cause
 
     async def _use_until_it_breaks(self, stream: TlsStream) -> None:
         self._stream, self.problem, self.refusal, self.since = stream, None, None, trio.current_time()
@@ -138,7 +140,7 @@ class PeerLine:
             stream.close()
             self._stream, self.since = None, trio.current_time()
             if not self._renewing:
-                self.problem = f"{self.whom}: the connection broke"
+                self.problem = f"{self.whom}: the connection was lost"
             self._lost()
 
     async def _send(self, stream: TlsStream) -> None:
@@ -152,7 +154,7 @@ class PeerLine:
         stream.put(encode_header(correlation, len(body), 0) + body)
 
     def flush(self) -> None:
-        """Send what was put."""
+        """Send the queued data."""
         if self._stream is not None:
             try:
                 self._stream.flush()
@@ -160,18 +162,18 @@ class PeerLine:
                 self._break()
 
     def _begin(self, stream: TlsStream) -> None:
-        """There is a connection."""
+        """Handle a newly established connection."""
 
     async def _receive(self, stream: TlsStream) -> None:
-        """Take what comes, until the connection is over."""
+        """Process incoming data until the connection closes."""
         raise NotImplementedError
 
     def _lost(self) -> None:
-        """There is no connection, or none any more."""
+        """Handle a failed connection attempt or a lost connection."""
 
 
 class RaftLine(PeerLine):
-    """Raft's messages to one peer; its own come by the line that it dials."""
+    """The connection for Raft messages to one peer, which sends its own over a separate connection."""
 
     purpose = Purpose.RAFT
 
@@ -180,7 +182,7 @@ class RaftLine(PeerLine):
         self._on_unreachable = on_unreachable
 
     def put(self, message: Message) -> bool:
-        """Queue a message for the next flush(); False: it is dropped."""
+        """Queue a message for the next flush(). Return False if it was dropped."""
         stream = self._stream
         if stream is None or stream.waiting_bytes >= _OUTBOX_BYTES_MAX:
             return False
@@ -190,7 +192,7 @@ class RaftLine(PeerLine):
     async def _receive(self, stream: TlsStream) -> None:
         with memoryview(bytearray(1)) as space:
             try:
-                await stream.receive_into(space)  # nothing ever comes but the end
+                await stream.receive_into(space)  # the peer never sends; this only detects the close
             except (OSError, trio.ClosedResourceError):
                 return
 
@@ -206,7 +208,7 @@ class _Waiting:
 
 
 class CallLine(PeerLine):
-    """Calls to one peer, and their replies."""
+    """The RPC connection to one peer, carrying requests and their replies."""
 
     purpose = Purpose.CALLS
     payload_max = SNAPSHOT_PIECE_BYTES_MAX
@@ -214,24 +216,27 @@ class CallLine(PeerLine):
 
     def __init__(self, whom: Whom, credentials: Credentials) -> None:
         super().__init__(whom, credentials)
-        self._unsent: list[tuple[int, int, bytes]] = []  # until the first connection is there, or fails
+        self._unsent: list[tuple[int, int, bytes]] = []  # held until the connection is established or fails
         self._unsent_bytes = 0
         self._waiting: dict[int, _Waiting] = {}
         self._asked = trio.Event()
         self._number = 0
         self._heard = 0.0
-        self._drained_by = 0.0  # when another connection is dialled, whatever is under way
+        self._drained_by = 0.0  # deadline for reconnecting, even if calls are still in flight
 
     def call(self, request: PeerRequest, done: Done, timeout_s: float) -> None:
-        """As PeerCalls.call. A line that is down fails it at once: who asked may have another peer to ask."""
+        """Implement PeerCalls.call. Fails immediately if disconnected, so the caller can try another peer."""
         if self._stream is None and self.problem is not None:
             done(Unreachable(self.problem), b"")
             return
         if len(self._waiting) >= _CALLS_MAX:
-            done(Overloaded(f"{_CALLS_MAX} calls to node {self.whom.node} wait for an answer"), b"")
+            done(Overloaded(f"{_CALLS_MAX} requests to node {self.whom.node} are already waiting for a reply"), b"")
             return
         if self._outbox_bytes >= _OUTBOX_BYTES_MAX:
-            done(Overloaded(f"{self._outbox_bytes} bytes of calls wait to be sent to node {self.whom.node}"), b"")
+            done(
+                Overloaded(f"{self._outbox_bytes} bytes of requests are waiting to be sent to node {self.whom.node}"),
+                b"",
+            )
             return
         self._number += 1
         now = trio.current_time()
@@ -249,16 +254,18 @@ class CallLine(PeerLine):
             self.flush()
 
     def _put_if_spoken(self, stream: TlsStream, number: int, needed: int, body: bytes) -> None:
-        """Who does not know a request would hang up, on all the others too."""
+        """Queue a request, or fail it if the peer is too old: it would disconnect, failing all other calls."""
         if needed <= stream.protocol:
             self._put(stream, number, body)
             return
-        speaks = f"node {self.whom.node} speaks protocol version {stream.protocol}"
-        self._answer(number, ProtocolMismatch(f"{speaks}; this needs {needed}: bring it up to date"), b"")
+        speaks = f"node {self.whom.node} uses protocol version {stream.protocol}"
+        self._answer(
+            number, ProtocolMismatch(f"{speaks}, but this request needs version {needed}; upgrade that node"), b""
+        )
 
     @property
     def _outbox_bytes(self) -> int:
-        """What the peer has not taken yet, of calls that have ended by their time-out too."""
+        """The number of bytes not yet sent to the peer, including those of calls that have timed out."""
         return self._unsent_bytes + (0 if self._stream is None else self._stream.waiting_bytes)
 
     def _take_unsent(self) -> list[tuple[int, int, bytes]]:
@@ -273,17 +280,17 @@ class CallLine(PeerLine):
         self.flush()
 
     async def run(self) -> None:
-        """Keep the connection, and end calls in time, until cancelled; then none is left without an answer."""
+        """Maintain the connection and enforce call timeouts until cancelled, then fail all pending calls."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._end_late_calls)
                 await super().run()
         finally:
-            self.problem, self._renewing = f"node {self.whom.node} is not called any more", False
+            self.problem, self._renewing = f"the connection to node {self.whom.node} has been shut down", False
             self._lost()
 
     def _drain(self) -> None:
-        """New calls wait for the next connection; those that are under way have some time to be answered on this."""
+        """Hold new calls for the next connection, and give in-flight calls a short time to complete."""
         self._drained_by = trio.current_time() + _DRAIN_S_MAX
         self._asked.set()
         self._break_when_drained()
@@ -293,7 +300,7 @@ class CallLine(PeerLine):
             self._break()
 
     def _under_way(self) -> set[int]:
-        """Calls that were sent, and are not answered."""
+        """Return the numbers of the calls that were sent and await a reply."""
         return self._waiting.keys() - {number for number, _, _ in self._unsent}
 
     async def _end_late_calls(self) -> None:
@@ -306,14 +313,14 @@ class CallLine(PeerLine):
             self._break_when_drained()
             late = {number: one for number, one in self._waiting.items() if one.deadline <= now}
             for number in late:
-                failure = Unreachable(f"{self.whom} has not answered in time")
+                failure = Unreachable(f"{self.whom} did not respond in time")
                 self._answer(number, failure, b"")
             if any(now - max(one.asked, self.heard) >= _STALLED_S for one in late.values()):
                 self._break()
 
     @property
     def heard(self) -> float:
-        """When anything came from the peer last."""
+        """The time when data last arrived from the peer."""
         return self._heard
 
     async def _receive(self, stream: TlsStream) -> None:
@@ -333,16 +340,16 @@ class CallLine(PeerLine):
                 self._answer(frame.correlation, self.checked(reply, payload), payload)
 
     def checked(self, reply: PeerReply, payload: bytes) -> PeerReply | DwError:
-        """The reply, or what it says or shows to have failed."""
+        """Return the reply, or the error that it carries or that its payload checksum reveals."""
         if isinstance(reply, PeerFailed):
             return revived(reply)
         if isinstance(reply, SnapshotPiece | SegmentBytes) and xxhash.xxh3_64_intdigest(payload) != reply.checksum:
-            return Unreachable(f"bytes were damaged on their way from {self.whom}")
+            return Unreachable(f"data from {self.whom} was corrupted in transit")
         return reply
 
     def _answer(self, number: int, answer: PeerReply | DwError, payload: bytes) -> None:
         waiting = self._waiting.pop(number, None)
-        if waiting is not None:  # else it came too late
+        if waiting is not None:  # otherwise the call has already timed out
             waiting.done(answer, payload)
             self._break_when_drained()
 
@@ -351,4 +358,4 @@ class CallLine(PeerLine):
             self._take_unsent()
         failed = {number: self._waiting.pop(number) for number in self._under_way()}
         for waiting in failed.values():
-            waiting.done(Unreachable(self.problem or "the connection broke"), b"")
+            waiting.done(Unreachable(self.problem or "the connection was lost"), b"")

@@ -1,6 +1,6 @@
-"""Links to the daemons of all other nodes: Raft's outbox, and calls (the ports Outbox and PeerCalls).
+"""Connections to all other nodes, for Raft messages and RPCs (the `Outbox` and `PeerCalls` ports).
 
-Rules: nothing blocks; every outbox is bounded; a peer that stalls costs its own bound and nobody else's time.
+Nothing blocks, and every send queue is bounded. A stalled peer fills only its own queue and delays no other peer.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -20,7 +20,11 @@ from dwd.wire.peer_messages import PeerReply, PeerRequest
 
 @attrs.frozen
 class LinkState:
-    """How a peer can be reached. `since` by trio's clock; a problem is a sentence; `refusal`: it does not want us."""
+    """The state of the link to one peer.
+
+    `since` is on trio's clock, `problem` is a human-readable message, and `refusal` is set if the peer rejected this
+    node.
+    """
 
     connected: bool
     since: float
@@ -36,17 +40,20 @@ class _Link:
 
 
 class PeerLinks:
-    """All links of this node."""
+    """This node's links to all of its peers."""
 
     def __init__(self, credentials: Credentials, on_unreachable: Callable[[NodeId], None]) -> None:
-        """`on_unreachable`: a message to this node was lost for certain; called at once, or from a task."""
+        """Create the links, initially to no peer.
+
+        `on_unreachable` is called, synchronously or from a task, when a message to a node was definitely lost.
+        """
         self._credentials = credentials
         self._on_unreachable = on_unreachable
         self._links: dict[NodeId, _Link] = {}
         self._nursery: trio.Nursery | None = None
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None:
-        """Whom to keep links with, all of them, at HOST:PORT; who is not named any more is hung up on."""
+        """Set the complete list of peers and their HOST:PORT addresses, disconnecting any others."""
         for node, link in list(self._links.items()):
             if addresses.get(node) != link.raft.whom.address:
                 link.scope.cancel()
@@ -63,7 +70,7 @@ class PeerLinks:
             self._nursery.start_soon(self._keep, link)
 
     async def run(self) -> None:
-        """Keep the links, until cancelled."""
+        """Maintain the links until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for link in self._links.values():
@@ -77,7 +84,7 @@ class PeerLinks:
                 nursery.start_soon(link.calls.run)
 
     def send(self, messages: Iterable[Message]) -> None:
-        """Send Raft's messages; what cannot be sent is dropped, and its receiver said to be unreachable."""
+        """Send Raft messages. Any that cannot be sent is dropped, and its recipient reported as unreachable."""
         used: set[NodeId] = set()
         dropped: set[NodeId] = set()
         for message in messages:
@@ -92,15 +99,18 @@ class PeerLinks:
             self._on_unreachable(node)
 
     def call(self, node: NodeId, request: PeerRequest, done: Done, timeout_s: float) -> None:
-        """Ask without waiting. `done` gets the reply and its payload, or the peer's failure, or Unreachable; once."""
+        """Send a request without waiting.
+
+        `done` is called exactly once, with the reply and its payload, the peer's error, or Unreachable.
+        """
         link = self._links.get(node)
         if link is None:
-            done(Unreachable(f"node {node} is not known here"), b"")
+            done(Unreachable(f"node {node} is not a known peer"), b"")
         else:
             link.calls.call(request, done, timeout_s)
 
     async def ask(self, node: NodeId, request: PeerRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
-        """Ask and wait; the reply and its payload. Raises what call() hands out."""
+        """Send a request and return the reply and its payload. Raises the errors that call() reports."""
         answered = trio.Event()
         answers: list[tuple[PeerReply | DwError, bytes]] = []
 
@@ -116,25 +126,25 @@ class PeerLinks:
         return answer, payload
 
     def renew(self) -> None:
-        """Dial anew, each line when no call is under way on it: what this node shows or takes is something else."""
+        """Reconnect after the certificate or trusted CAs changed, letting in-flight calls finish first."""
         for link in self._links.values():
             link.raft.renew()
             link.calls.renew()
 
     @property
     def are_current(self) -> bool:
-        """Whether every line shows what this node shows now."""
+        """Whether every connection uses the node's current credentials."""
         return all(link.raft.is_current and link.calls.is_current for link in self._links.values())
 
     def wake(self, node: NodeId) -> None:
-        """Dial a peer at once that has just been heard from."""
+        """Reconnect immediately to a peer that has just made contact."""
         link = self._links.get(node)
         if link is not None:
             link.raft.wake()
             link.calls.wake()
 
     def states(self) -> Mapping[NodeId, LinkState]:
-        """How every peer can be reached."""
+        """Return the link state of every peer."""
         return {
             node: LinkState(
                 link.raft.is_up and link.calls.is_up,
@@ -146,5 +156,5 @@ class PeerLinks:
         }
 
     def connected(self) -> frozenset[NodeId]:
-        """The peers that can be reached now."""
+        """Return the peers that are currently connected."""
         return frozenset(node for node, state in self.states().items() if state.connected)

@@ -1,6 +1,7 @@
-"""Where other daemons call: one TCP port. TLS is each connection's own affair: see TlsStream.secure().
+"""The TCP listener for connections from other daemons.
 
-Rules: a connection costs nothing but its socket until its task secures it. When descriptors run out, it waits.
+Each connection performs its own TLS handshake (see TlsStream.secure()), and until then costs only its socket. When file
+descriptors run out, the listener waits.
 """
 
 import socket
@@ -16,7 +17,7 @@ from dwd.adapters.tls_stream import TlsStream
 
 
 class TlsListener:
-    """The port PeerListener. Made by open_peer_listener."""
+    """The `PeerListener` implementation, created by open_peer_listener."""
 
     def __init__(self, listening: trio.socket.SocketType, credentials: Credentials) -> None:
         self._listening = listening
@@ -24,23 +25,23 @@ class TlsListener:
         self.port: Final[int] = listening.getsockname()[1]
 
     async def accept(self) -> TlsStream:
-        """The next connection; secure() it in a task of its own."""
+        """Accept the next connection. Call secure() on it in its own task."""
         while True:
             accepted, caller = await accept_from(self._listening)
             plain = socket.socket(fileno=accepted.detach())
             try:
                 return TlsStream(plain, self._credentials, caller, None)
             except OSError:
-                plain.close()  # gone already: TLS looks whether anybody is there
+                plain.close()  # the client has already disconnected
 
 
 @asynccontextmanager
 async def open_peer_listener(host: str, port: int, credentials: Credentials) -> AsyncIterator[TlsListener]:
-    """Listen on the first address that the host's name has; port 0: any that is free.
+    """Listen on the first address that `host` resolves to. Port 0 selects any free port.
 
     Raises:
-        DataBusy: another program listens there.
-        BadConfig: it is no address of this machine.
+        DataBusy: the address is already in use.
+        BadConfig: the address does not belong to this machine.
     """
     async with listening_at(host, port) as listening:
         yield TlsListener(listening, credentials)

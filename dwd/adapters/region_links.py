@@ -1,8 +1,10 @@
-"""Links to the other regions: one line to each, to whichever of its nodes answers, and one beside it for bytes.
+"""Links to remote regions: a control connection and a bulk data connection to any one node of each.
 
-Rules: a line is dialled when it is first used, and kept. What a region is known by (addresses, authority) may change at
-any time: then its line is another. What is said is packed where that pays, and the other side knows it.
-The bytes of files may fill a slow link for minutes: votes, words and commands must not stand in line behind them.
+A link is opened on first use and then kept. It is replaced when the region's addresses or CA change, which can happen
+at any time. Requests are compressed when that pays off and the peer supports it.
+
+File data can saturate a slow link for minutes. It uses its own connection so that votes, acknowledgments and commands
+do not queue behind it.
 """
 
 from collections.abc import Callable, Collection
@@ -38,20 +40,20 @@ from dwd.wire.region_messages import (
     unpack_reply,
 )
 
-_ANY: Final = NodeId(0)  # whoever answers of a region
+_ANY: Final = NodeId(0)  # any node of the region
 
 
 class _NodeLine(CallLine):
-    """To one node of a region."""
+    """A connection to one node of a remote region."""
 
     purpose = Purpose.REGION
     payload_max = SEGMENT_BYTES_MAX
-    refused_s = 2.0  # from one that does not know us yet, or pauses us
-    tells_traces = False  # a region keeps its traces to itself: another takes requests only, and no envelopes
+    refused_s = 2.0  # the region does not know this one yet, or has paused it
+    tells_traces = False  # traces stay within a region: remote regions do not accept trace envelopes
 
 
 class _RegionLine(_NodeLine):
-    """To any node of a region: each time it is dialled, to the next of its addresses."""
+    """The control connection to a region. Each attempt uses the region's next address."""
 
     def __init__(self, addresses: Collection[str], credentials: RegionCredentials) -> None:
         self._addresses = cycle(addresses)
@@ -63,7 +65,7 @@ class _RegionLine(_NodeLine):
         return Whom(_ANY, next(self._addresses))
 
     async def _use_until_it_breaks(self, stream: TlsStream) -> None:
-        """The line for bytes ends with this connection, whose short calls find out sooner that nothing passes."""
+        """Run the bulk connection for as long as this one, whose short calls detect a dead link sooner."""
         async with trio.open_nursery() as nursery:
             self._beside = _NodeLine(self.whom, self._credentials)
             nursery.start_soon(self._beside.run)
@@ -72,11 +74,14 @@ class _RegionLine(_NodeLine):
 
     @property
     def heard(self) -> float:
-        """By either connection: answers may be late behind the bytes that come, which must not end with them."""
+        """The time when data last arrived on either connection.
+
+        Replies can be delayed by incoming bulk data, and that must not cause a disconnect.
+        """
         return max(super().heard, 0.0 if self._beside is None else self._beside.heard)
 
     def carrier_of(self, request: RegionRequest) -> _NodeLine:
-        """The line by which it goes: this one, too, while the one for bytes does not work."""
+        """Return the connection for a request. Bulk requests use this one while the bulk connection is down."""
         beside = self._beside
         if (
             isinstance(request, FetchSegment | FetchFiles | StoreThere)
@@ -87,7 +92,7 @@ class _RegionLine(_NodeLine):
         return self
 
     def try_another(self) -> None:
-        """The node that answers is cut off from the rest of its region."""
+        """Switch to another node, because the current one is cut off from the rest of its region."""
         if self._has_others:
             self._break()
 
@@ -96,12 +101,12 @@ class _RegionLine(_NodeLine):
 class _Link:
     line: _RegionLine
     known_by: tuple[object, ...]
-    shown: object  # the context of this node's own connections when it was made: a renewed certificate makes another
+    shown: object  # this node's client TLS context when the link was created; renewal replaces the context
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
 
 
 class RegionLinks:
-    """All of this node; `find`: how a region is known now."""
+    """This node's links to all remote regions. `find` returns a region's current record."""
 
     def __init__(self, credentials: Credentials, find: Callable[[RegionId], RegionRecord | None]) -> None:
         self._credentials = credentials
@@ -111,26 +116,27 @@ class RegionLinks:
         self._begun = trio.Event()
 
     async def run(self) -> None:
-        """Keep the lines, until cancelled."""
+        """Maintain the links until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self._begun.set()
             await trio.sleep_forever()
 
     def end_those_to_removed(self) -> None:
-        """A line dials for ever, and another region may come to have that address."""
+        """Close the links to removed regions, which would retry forever an address that may be reused."""
         for region in list(self._links):
             record = self._find(region)
             if record is None or not record.is_present:
                 self._links.pop(region).scope.cancel()
 
     async def ask(self, region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
-        """Ask and wait; the reply and its payload.
+        """Send a request to a region and return the reply and its payload.
 
         Raises:
-            Unreachable: there is no connection, or no answer in time.
-            NotTrusted: somebody else answers there, or does not know us.
-            Refusal, Fault: the other region's; BadRequest: it says what cannot be.
+            Unreachable: the connection failed or the request timed out.
+            NotTrusted: the peer is not in that region, or does not trust this one.
+            BadRequest: the reply is invalid.
+            Refusal, Fault: an error from the remote region.
         """
         answered = trio.Event()
         answers: list[tuple[PeerReply | DwError, bytes]] = []
@@ -139,12 +145,12 @@ class RegionLinks:
             answers.append((answer, payload))
             answered.set()
 
-        await self._begun.wait()  # of a daemon that starts
+        await self._begun.wait()  # the daemon may still be starting
         line = self._line(region)
         if line.refusal is not None:
             raise line.refusal
         packed = await _packed(request) if line.protocol >= PACKED_SINCE else None
-        late = trio.current_time() + timeout_s  # a failure then may be that of a slow link, and not of the node
+        late = trio.current_time() + timeout_s  # a failure after this may be due to a slow link, not to the node
         line.carrier_of(request).call(request if packed is None else packed, done, timeout_s)
         await answered.wait()
         answer, payload = answers[0]
@@ -161,7 +167,7 @@ class RegionLinks:
     def _line(self, region: RegionId) -> _RegionLine:
         record = self._find(region)
         if record is None or not record.addresses or not record.authority or self._nursery is None:
-            raise Unreachable(f"nothing is known of region {region} that it could be reached by")
+            raise Unreachable(f"no address or CA certificate is known for region {region}")
         known_by = (record.addresses, record.authority, record.volume)
         link = self._links.get(region)
         if link is None or link.known_by != known_by or link.shown is not self._credentials.client:

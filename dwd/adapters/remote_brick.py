@@ -1,8 +1,8 @@
-"""Bricks of another node: the port Brick over connections to its daemon.
+"""Bricks on other nodes: the `Brick` port implemented over connections to their daemons.
 
-Rules: calls block, so they are made in threads; each is over in a bounded time. A daemon that cannot be reached is a
-BrickFault that says nothing against the brick (its cause is EHOSTUNREACH), and where that takes time it is found to be
-so once, not by everybody who asks. What was read is checked once more here.
+Calls block, so they are made in threads, and each has a timeout. An unreachable daemon raises a BrickFault caused by
+EHOSTUNREACH, which does not count against the brick. A slow connection failure is remembered briefly, so that other
+callers do not each wait for it. Data that is read is verified again on arrival.
 """
 
 import errno
@@ -50,13 +50,13 @@ from dwd.wire.brick_messages import (
 from dwd.wire.failures import revived
 from dwd.wire.peer_messages import TRACED_SINCE, PeerDone, PeerFailed, Purpose, encode_peer, in_envelope
 
-_LINES_MAX: Final = 8  # to one node: the next call waits for one of these
-_IDLE_S_MAX: Final = 30.0  # then a line is closed
-_PATIENCE_S: Final = 5.0  # for a free line
-_SHUN_S: Final = 1.0  # after a failed attempt to connect, nobody else tries
-_REFUSED_S: Final = 30.0  # the same, of a node that wants nothing of us
-_PROBE_S_MAX: Final = 4.0  # less than Bricks waits for it
-_ANSWER_S_MAX: Final = 15.0  # more than the other node waits for its disk: then it says so
+_LINES_MAX: Final = 8  # connections per node; further calls wait for a free one
+_IDLE_S_MAX: Final = 30.0  # a connection that has been idle for longer is closed
+_PATIENCE_S: Final = 5.0  # how long to wait for a free connection
+_SHUN_S: Final = 1.0  # how long other callers fail fast after a failed connection attempt
+_REFUSED_S: Final = 30.0  # the same, after the node refused this one
+_PROBE_S_MAX: Final = 4.0  # shorter than the probe timeout in `Bricks`
+_ANSWER_S_MAX: Final = 15.0  # longer than the remote node's disk timeout, so that it can report that error
 _DEVICE_BITS: Final = 64
 
 
@@ -67,29 +67,29 @@ class _Idle:
 
 
 class BrickLines:
-    """The connections to the daemon of one node, shared by the threads that call its bricks."""
+    """The pool of connections to one node, shared by the threads that access its bricks."""
 
     def __init__(self, credentials: Credentials, node: NodeId, address: Callable[[], str | None]) -> None:
-        """`address`: where the node is now, HOST:PORT; None: nobody knows."""
+        """Create an empty pool. `address` returns the node's current HOST:PORT, or None if it is unknown."""
         self.node: Final = node
         self._credentials = credentials
         self._address = address
         self._places = threading.BoundedSemaphore(_LINES_MAX)
         self._lock = threading.Lock()
         self._idle: list[_Idle] = []
-        self._used: list[ssl.SSLContext] = []  # what the connections show that are dialled, or lent
+        self._used: list[ssl.SSLContext] = []  # the TLS contexts of connections that are being opened or are in use
         self._shunned_until = 0.0
         self._problem = ""
 
     def close(self) -> None:
-        """Close the connections that nobody uses."""
+        """Close the idle connections."""
         with self._lock:
             idle, self._idle = self._idle, []
         for one in idle:
             one.line.close()
 
     def renew(self) -> None:
-        """Connections that show something else than this node shows now are closed, those in use when they are free."""
+        """Close idle connections with outdated credentials. Those in use are closed when they are returned."""
         with self._lock:
             old = [one for one in self._idle if one.line.context is not self._credentials.client]
             self._idle = [one for one in self._idle if one not in old]
@@ -98,19 +98,19 @@ class BrickLines:
 
     @property
     def are_current(self) -> bool:
-        """Whether every connection shows what this node shows now."""
+        """Whether every connection uses the node's current credentials."""
         with self._lock:
             shown = [*self._used, *(one.line.context for one in self._idle)]
             return all(one is self._credentials.client for one in shown)
 
     def borrow(self) -> BlockingLine:
-        """A greeted connection; to be given back.
+        """Take a ready connection from the pool, or open one. The caller must return it with give_back().
 
         Raises:
-            BrickFault: there is none.
+            BrickFault: no connection is available.
         """
         if not self._places.acquire(timeout=_PATIENCE_S):
-            text = f"node {self.node} has not answered {_LINES_MAX} calls to its bricks"
+            text = f"node {self.node} has {_LINES_MAX} unanswered brick requests"
             raise BrickFault(text) from _no_route(text)
         try:
             return self._take_idle() or self._dial()
@@ -119,7 +119,7 @@ class BrickLines:
             raise
 
     def give_back(self, line: BlockingLine) -> None:
-        """Nobody waits on it any more. One that failed is closed already."""
+        """Return a connection to the pool, or close it if it is unusable or outdated."""
         with self._lock:
             self._used.remove(line.context)
             if line.is_usable and line.context is self._credentials.client:
@@ -143,7 +143,7 @@ class BrickLines:
         with self._lock:
             if self._problem and monotonic() < self._shunned_until:
                 raise BrickFault(self._problem) from _no_route(self._problem)
-            self._shunned_until = monotonic() + _SHUN_S  # while one tries, too
+            self._shunned_until = monotonic() + _SHUN_S  # also applies while this attempt is in progress
             context = self._credentials.client
             self._used.append(context)
         address = self._address()
@@ -161,7 +161,11 @@ class BrickLines:
         return line
 
     def _note(self, failure: DwError | None) -> None:
-        """That nobody listens is known in no time, so each may ask: a daemon that restarts is used when it is back."""
+        """Record the result of a connection attempt.
+
+        A refused or reset connection fails quickly, so it causes no backoff: a restarted daemon is used as soon as it
+        is back.
+        """
         is_shunned = failure is not None and not isinstance(failure.__cause__, ConnectionError | ssl.SSLEOFError)
         with self._lock:
             self._problem = str(failure) if is_shunned else ""
@@ -180,7 +184,7 @@ class BrickLines:
 
 
 class RemoteBrick:
-    """The port Brick. Made by open_remote_brick."""
+    """The `Brick` implementation for a brick on another node, created by open_remote_brick."""
 
     def __init__(self, lines: BrickLines, brick: BrickId, uuid: bytes) -> None:
         self._lines = lines
@@ -189,96 +193,102 @@ class RemoteBrick:
 
     @property
     def id(self) -> BrickId:
-        """The identity in its superblock."""
+        """The brick ID from the superblock."""
         return self._brick
 
     @property
     def uuid(self) -> bytes:
-        """What tells it from every other folder that was ever given its id."""
+        """The UUID that distinguishes this directory from any other that has had the same brick ID."""
         return self._uuid
 
     @property
     def node(self) -> NodeId:
-        """The node that it is on."""
+        """The node that hosts the brick."""
         return self._lines.node
 
     def probe(self) -> None:
-        """See that it is still there, and still this brick. Blocks. Raises BrickFault, VolumeMismatch."""
+        """Check that the brick is still present and the same. Blocks. Raises BrickFault, VolumeMismatch."""
         self._do(ProbeBrick(self._brick, self._uuid), _PROBE_S_MAX)
 
     def close(self) -> None:
-        """Nothing is kept open for one brick."""
+        """Do nothing: connections belong to the node's pool, not to one brick."""
 
     def write_shard(self, segment: SegmentId, index: ShardIndex, image: Sequence[bytes | memoryview]) -> None:
-        """Store a shard (header page, then body), durable when this returns, its name too. Blocks.
+        """Store a shard (header page, then body). The file and its name are durable on return. Blocks.
 
         Raises:
             NoSpace: the device is full.
-            BrickFault: anything else, also that the shard exists, or that nobody knows whether it was stored.
+            BrickFault: any other failure, including that the shard already exists or the outcome is unknown.
         """
         self._do(WriteShard(self._brick, self._uuid, segment, index), _ANSWER_S_MAX, image)
 
     def read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int, *, wait: bool) -> Buffer | None:
-        """A verified range of a shard's body. With wait=False: None, for nothing is in this node's memory.
+        """Read a verified range of a shard's body. With wait=False, return None: nothing is cached locally.
 
         Raises:
-            CorruptShard, ShardMissing, BrickFault, FormatTooNew: as the brick itself does.
+            CorruptShard, ShardMissing, BrickFault, FormatTooNew: as for a local brick.
         """
         if not wait:
             return None
         if not 0 <= offset <= offset + length:
-            raise CorruptShard(f"brick {self._brick}: bytes {offset} to {offset + length} are asked for")
+            raise CorruptShard(f"brick {self._brick}: invalid byte range {offset} to {offset + length}")
         request = ReadShard(self._brick, self._uuid, segment, index, offset, length)
         return self._read(request, length, None)
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
-        """Fill a buffer, as long as the shard's body, with all of it, verified. Blocks. Raises as read()."""
+        """Read and verify a shard's entire body into a buffer of that length. Blocks. Raises as read() does."""
         self._read(ReadBody(self._brick, self._uuid, segment, index, len(body)), len(body), body)
 
     def verify_shard(self, segment: SegmentId, index: ShardIndex) -> None:
-        """Read all of a shard where it lies and check it. Blocks. Raises as read()."""
+        """Verify an entire shard on the node that stores it. Blocks. Raises as read() does."""
         self._do(VerifyShard(self._brick, self._uuid, segment, index), _ANSWER_S_MAX)
 
     def remove_shard(self, segment: SegmentId, index: ShardIndex) -> None:
-        """Delete a shard; one that is not there is no error. Blocks."""
+        """Delete a shard. A missing shard is not an error. Blocks."""
         self._do(RemoveShard(self._brick, self._uuid, segment, index), _ANSWER_S_MAX)
 
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        """Every shard, in no order. Blocks; one who stops in the midst of it costs a connection."""
+        """List all shards in arbitrary order. Blocks. Abandoning the iterator closes its connection."""
         return self._list(ListShards(self._brick, self._uuid))
 
     def set_aside(self, segment: SegmentId, index: ShardIndex) -> bool:
-        """Have a shard kept out of sight for a grace; False: its node is too old for that, and it stays. Blocks."""
+        """Quarantine a shard for a grace period. Blocks.
+
+        Return False, leaving the shard in place, if the node is too old to support quarantine.
+        """
         if not self._keeps_aside():
             return False
         self._do(SetAside(self._brick, self._uuid, segment, index), _ANSWER_S_MAX)
         return True
 
     def list_aside(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        """What was set aside, and may be there yet; a node that is too old tells of nothing. Blocks."""
+        """List the quarantined shards, some of which may be gone. A node that is too old lists none. Blocks."""
         if self._keeps_aside():
             yield from self._list(ListAside(self._brick, self._uuid))
 
     def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
-        """Let what was set aside count again, if it is of the segment with this digest. Blocks. Raises BrickFault."""
+        """Restore a quarantined shard if it belongs to the segment with this digest.
+
+        Return whether it was restored. Blocks. Raises BrickFault.
+        """
         if not self._keeps_aside():
             return False
         reply, _ = self._exchange(TakeBack(self._brick, self._uuid, segment, index, digest), _ANSWER_S_MAX, (), None)
         if not isinstance(reply, TakenBack):
-            raise BrickFault(f"brick {self._brick} answers {type(reply).__name__}")
+            raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
         return reply.is_back
 
     def space(self) -> BrickSpace:
-        """Room on the device, whose number no other node's device has. Raises BrickFault."""
+        """Return the device's capacity and free space, with a cluster-wide device number. Raises BrickFault."""
         reply, _ = self._exchange(AskSpace(self._brick, self._uuid), _ANSWER_S_MAX, (), None)
         if not isinstance(reply, RoomThere):
-            raise BrickFault(f"brick {self._brick} answers {type(reply).__name__}")
+            raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
         return BrickSpace(reply.total, reply.free, self._lines.node << _DEVICE_BITS | reply.device)
 
-    # -- The exchange --------------------------------------------------------------------------------------------------
+    # -- Requests and replies ------------------------------------------------------------------------------------------
 
     def _keeps_aside(self) -> bool:
-        """Whether its node knows of that: an older one would hang up."""
+        """Return whether the node supports quarantine. An older node would disconnect on such a request."""
         line = self._lines.borrow()
         self._lines.give_back(line)
         return line.protocol >= ASIDE_SINCE
@@ -292,11 +302,11 @@ class RemoteBrick:
                 line.allow(_ANSWER_S_MAX)
                 reply, _ = self._hear(line, None)
                 if not isinstance(reply, ShardNames):
-                    raise BrickFault(f"brick {self._brick} answers {type(reply).__name__}")
+                    raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
                 yield from reply.names
                 complete = reply.complete
         except DwError:
-            complete = True  # it was the answer, or the line is closed already
+            complete = True  # the error was the final reply, or the connection is already closed
             raise
         finally:
             if not complete:
@@ -306,16 +316,18 @@ class RemoteBrick:
     def _do(self, request: BrickRequest, within_s: float, payload: Sequence[bytes | memoryview] = ()) -> None:
         reply, _ = self._exchange(request, within_s, payload, None)
         if not isinstance(reply, PeerDone):
-            raise BrickFault(f"brick {self._brick} answers {type(reply).__name__}")
+            raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
 
     def _read(self, request: ReadShard | ReadBody, length: int, into: memoryview | None) -> Buffer:
         reply, data = self._exchange(request, _ANSWER_S_MAX, (), into)
         found: Buffer = data if into is None or data else into
         if not isinstance(reply, ShardBytes) or len(found) != length:
-            raise BrickFault(f"brick {self._brick} answers {type(reply).__name__} of {len(found)} bytes")
+            raise BrickFault(
+                f"brick {self._brick} sent an unexpected reply: {type(reply).__name__} with {len(found)} bytes"
+            )
         if xxhash.xxh3_64_intdigest(found) != reply.checksum:
             where = f"shard {request.segment:016x}.{request.index}"
-            raise CorruptShard(f"brick {self._brick}, {where}: it was damaged on its way from node {self.node}")
+            raise CorruptShard(f"brick {self._brick}, {where}: corrupted in transit from node {self.node}")
         return found
 
     def _exchange(
@@ -342,7 +354,7 @@ class RemoteBrick:
             raise BrickFault(f"brick {self._brick}: {failure}") from _no_route(str(failure))
 
     def _hear(self, line: BlockingLine, into: memoryview | None) -> tuple[BrickReply, bytearray]:
-        """A reply and its payload. Raises what the brick raised there; BrickFault: there is no reply."""
+        """Receive a reply and its payload. Raises the remote brick's error, or BrickFault if none arrives."""
         try:
             body, data = line.receive(BRICK_BODY_BYTES_MAX, SEGMENT_BYTES_MAX, into)
             reply = decode_brick_reply(body)
@@ -356,7 +368,7 @@ class RemoteBrick:
         return reply, data
 
     def _told(self, failure: DwError) -> DwError:
-        """A failure of the other node as one of a brick; which system error was behind it stays known."""
+        """Convert the remote node's error to a brick error, preserving the underlying OS error."""
         text = f"node {self.node}: {failure}"
         known = type(failure) if isinstance(failure, (BrickFault, CorruptShard, NoSpace, Refusal)) else BrickFault
         told = known(text)
@@ -365,11 +377,11 @@ class RemoteBrick:
 
 
 def open_remote_brick(lines: BrickLines, brick: BrickId, uuid: bytes) -> RemoteBrick:
-    """Look for a brick of another node. Blocks.
+    """Open and probe a brick on another node. Blocks.
 
     Raises:
-        BrickFault: it is not there, or its node cannot be reached.
-        VolumeMismatch: another brick lies in its place.
+        BrickFault: the brick is missing, or its node is unreachable.
+        VolumeMismatch: a different brick is in its place.
     """
     found = RemoteBrick(lines, brick, uuid)
     found.probe()
@@ -377,11 +389,11 @@ def open_remote_brick(lines: BrickLines, brick: BrickId, uuid: bytes) -> RemoteB
 
 
 def _said(line: BlockingLine, request: BrickRequest) -> bytes:
-    """The body of a frame; in an envelope if it is traced and the other node knows of traces."""
+    """Encode a request, in a trace envelope if it is traced and the peer supports tracing."""
     active, body = TRACE.get(), encode_brick(request)
     return body if active is None or line.protocol < TRACED_SINCE else in_envelope(body, active.context)
 
 
 def _no_route(text: str) -> OSError:
-    """The cause that says nothing against a brick."""
+    """Return the cause that marks a fault as a network failure, which does not count against the brick."""
     return OSError(errno.EHOSTUNREACH, text)

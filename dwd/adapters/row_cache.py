@@ -1,18 +1,17 @@
-"""The rows read last from a slower place, absences too, within a budget of bytes.
+"""An LRU cache of rows, including negative results, with a size limit in bytes.
 
-At the bound the row that was used least recently is shed. The owner keeps it true: whoever changes a
-row discards it here.
+The owner keeps it consistent by discarding every row that it changes.
 """
 
 from collections import OrderedDict
 from collections.abc import Set as AbstractSet
 from typing import Final
 
-_ROW_BYTES: Final = 220  # what CPython takes for a row beyond its bytes: two objects and a place in the map (measured)
+_ROW_BYTES: Final = 220  # measured CPython overhead per row: two objects and a map slot
 
 
 class RowCache:
-    """Keys to values, or to None for "there is none"."""
+    """A map from keys to values, where None records that the row does not exist."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -27,23 +26,23 @@ class RowCache:
 
     @property
     def bytes_used(self) -> int:
-        """Memory that the rows take, by the same estimate that the budget is held to."""
+        """The estimated memory use of the rows, to which the size limit applies."""
         return self._used
 
     def recall(self, key: bytes) -> bytes | None:
-        """The value of a key that is in here; it becomes the most recently used."""
+        """Return the value of a cached key and mark it as the most recently used."""
         self._rows.move_to_end(key)
         return self._rows[key]
 
     def remember(self, key: bytes, value: bytes | None) -> None:
-        """Take in a row that is not in here, and shed others until the budget holds."""
+        """Add a row that is not yet cached, evicting others to stay within the size limit."""
         self._rows[key] = value
         self._used += _cost(key, value)
         while self._used > self._bytes_max:
             self._used -= _cost(*self._rows.popitem(last=False))
 
     def discard(self, keys: AbstractSet[bytes]) -> None:
-        """Forget those of these rows that are in here."""
+        """Remove any of these keys that are cached."""
         for key in self._rows.keys() & keys:
             self._used -= _cost(key, self._rows.pop(key))
 

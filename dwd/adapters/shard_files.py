@@ -1,8 +1,8 @@
-"""Shard files open for reading, each with its header verified: opened once, kept within a bound.
+"""A bounded cache of open shard files, each with its header already verified.
 
-Rules: the lock guards the table only, never I/O. A descriptor is closed when the last reader gives it back, so
-no thread reads from a number that was given to another file. A shard that was dropped while a thread was
-opening it is not kept.
+The lock protects only the table and is never held during I/O. A descriptor is closed only after its last reader returns
+it, so no thread reads from a reused descriptor number. A shard that is dropped while a thread is opening it is not
+cached.
 """
 
 import os
@@ -17,31 +17,31 @@ from dwd.codec.shard_header import ShardHeader
 from dwd.model.checks import invariant
 from dwd.model.ids import SegmentId, ShardIndex
 
-OPEN_SHARDS_MAX: Final = 128  # of one brick; sheds the least recently used; six bricks stay under 1024 files
+OPEN_SHARDS_MAX: Final = 128  # per brick, with LRU eviction; six bricks stay below 1024 open files
 
 ShardKey: TypeAlias = tuple[SegmentId, ShardIndex]
 
 
 @attrs.define(eq=False)
 class OpenShard:
-    """A descriptor and what its header said."""
+    """An open shard file and its decoded header."""
 
     fd: int
     header: ShardHeader
-    readers: int = 1  # the one that opened it
-    kept: bool = False  # in the table
+    readers: int = 1  # initially the thread that opened it
+    kept: bool = False  # whether it is in the cache
     waits: int = 0  # reads that had to wait for the disk
-    streamed: int = 0  # bytes that were read around the page cache
+    streamed: int = 0  # bytes read with direct I/O
 
     @property
     def unused(self) -> bool:
-        """Whether nobody can come to it any more. It becomes true once, for the one who must close it."""
+        """Whether the file has no readers and is not cached. The thread that makes this true must close it."""
         return not self.readers and not self.kept
 
 
 @attrs.frozen
 class OpenShardsStatistics:
-    """Counts since the brick was opened."""
+    """Cache counters since the brick was opened."""
 
     open: int
     hits: int
@@ -49,7 +49,7 @@ class OpenShardsStatistics:
 
 
 class OpenShards:
-    """The table of one brick."""
+    """One brick's cache of open shard files."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -59,7 +59,10 @@ class OpenShards:
         self._misses = 0
 
     def borrow(self, key: ShardKey, opened: Callable[[], OpenShard | None]) -> OpenShard | None:
-        """The shard's file, from the table or newly opened; None if `opened` says so. To be given back."""
+        """Return a shard's cached file, or open it with `opened`, which may return None.
+
+        The caller must release the file with give_back().
+        """
         with self._lock:
             shard = self._kept.get(key)
             if shard is not None:
@@ -77,22 +80,22 @@ class OpenShards:
         return shard
 
     def give_back(self, shard: OpenShard) -> None:
-        """Say that a borrower reads no more."""
+        """Release a borrowed file."""
         with self._lock:
             shard.readers -= 1
-            invariant(shard.readers >= 0, "B1", "a shard's file was given back twice")
+            invariant(shard.readers >= 0, "B1", "a shard file was released twice")
             unused = shard if shard.unused else None
         _close(unused)
 
     def drop(self, key: ShardKey) -> None:
-        """Forget a shard: the next reader opens what is there then."""
+        """Evict a shard, so that the next reader reopens its file."""
         with self._lock:
             self._drops += 1
             shed = self._shed(key) if key in self._kept else None
         _close(shed)
 
     def close(self) -> None:
-        """Forget all of them."""
+        """Evict all shards."""
         with self._lock:
             self._drops += 1
             shed = [self._shed(key) for key in list(self._kept)]
@@ -100,7 +103,7 @@ class OpenShards:
             _close(shard)
 
     def statistics(self) -> OpenShardsStatistics:
-        """Return an immutable snapshot."""
+        """Return a snapshot of the counters."""
         with self._lock:
             return OpenShardsStatistics(open=len(self._kept), hits=self._hits, misses=self._misses)
 
@@ -110,7 +113,7 @@ class OpenShards:
         return self._shed(next(iter(self._kept))) if len(self._kept) > OPEN_SHARDS_MAX else None
 
     def _shed(self, key: ShardKey) -> OpenShard | None:
-        """Take a shard out of the table; returned if it is now to be closed, outside the lock."""
+        """Evict a shard, and return it if the caller must close it after releasing the lock."""
         shard = self._kept.pop(key)
         shard.kept = False
         return shard if shard.unused else None

@@ -1,14 +1,14 @@
-"""DATA/snapshots: copies of the state store, each under the manifest that consensus knows it by (ports.SnapshotShelf).
+"""DATA/snapshots: state store snapshots and their Raft manifests (the `SnapshotShelf` port).
 
-Theory of operation. A snapshot is two files of one name: INDEX-TERM.db, the content, and INDEX-TERM.manifest, which
-gets its name last: a content without one is nothing. The manifest's id names the content: its BLAKE3 and its length.
-So whoever fetches one needs no trust in whoever gives it. What was fetched in part lies under its id (HEX.part), and is
-gone on with after a crash.
+A snapshot consists of two files: the content, INDEX-TERM.db, and INDEX-TERM.manifest, which is created last. Content
+without a manifest is ignored. The manifest's ID is the content's BLAKE3 hash and length, so a receiver does not need to
+trust the sender. A partial download is stored under its ID (HEX.part) and is resumed after a crash.
 
-A row that had rotted in the store is in the copy, under an id that fits. Seals are checked by whoever is to take a
-content for its state: it has nothing else to do, whereas each replica makes copies while it commits.
+A row that is corrupt in the store is copied into the snapshot, whose ID still matches. Row checksums are verified by
+the node that installs a snapshot, which is otherwise idle, and not by the replicas, which create snapshots while they
+commit.
 
-The two newest are kept, and those that somebody has read from lately: a follower may be in the midst of fetching one.
+The two newest snapshots are kept, as well as any that was read recently, because a follower may still be fetching it.
 """
 
 import errno
@@ -39,8 +39,9 @@ from dwd.ports import SnapshotDraft
 from dwd.raft.types import Manifest
 
 _KEPT: Final = 2
-_IN_USE_S: Final = 60.0  # keep: somebody has read from it so lately
-_SPARED_BYTES: Final = 4 * WAL_FILE_BYTES  # refuse: a copy that would leave less to the log and the state store
+_IN_USE_S: Final = 60.0  # keep a snapshot that was read within this many seconds
+# refuse a snapshot that would leave less space for the log and the state store
+_SPARED_BYTES: Final = 4 * WAL_FILE_BYTES
 _MAGIC: Final = b"dwfs-snp"
 _VERSION: Final = 1
 _ID: Final = struct.Struct("<32sQ")  # BLAKE3, length
@@ -53,7 +54,7 @@ _log = logging.getLogger(__name__)
 
 
 class SealedManifest(msgspec.Struct, frozen=True, array_like=True):
-    """What a manifest's file holds."""
+    """The content of a manifest file."""
 
     volume: bytes
     manifest: Manifest
@@ -63,39 +64,39 @@ _decoder: Final = msgspec.msgpack.Decoder(SealedManifest)
 
 
 def encode_manifest(volume: VolumeId, manifest: Manifest) -> bytes:
-    """The content of a manifest's file."""
+    """Encode a manifest file."""
     return seal_value(_MAGIC, _VERSION, SealedManifest(volume, manifest))
 
 
 def decode_manifest(raw: bytes) -> SealedManifest:
-    """Read it back. Raises CorruptIdentity, FormatTooNew."""
+    """Decode a manifest file. Raises CorruptIdentity, FormatTooNew."""
     return unseal_value(raw, _MAGIC, _VERSION, _decoder)
 
 
 @attrs.frozen
 class _Kept:
-    """A snapshot that is here."""
+    """A locally stored snapshot."""
 
     manifest: Manifest
     content: Path
 
 
 class SnapshotFiles:
-    """The snapshots of one node. Not for use by several threads at once, but for stop() and what only reads."""
+    """The snapshots of one node. Only stop() and the read-only methods are thread-safe."""
 
     def __init__(self, directory: Path, store: Path, volume: VolumeId) -> None:
-        """`store` is the file that drafts are copied from. The directory is made when there is something to put in."""
+        """Manage snapshots of the database file `store`. `directory` is created on first use."""
         self._directory = directory
         self._store = store
         self._volume = volume
-        self._read_at: dict[bytes, float] = {}  # of those that are here
+        self._read_at: dict[bytes, float] = {}  # when each local snapshot was last read
         self._stopped = threading.Event()
 
     def draft(self) -> SnapshotDraft:
-        """Copy what the state store has flushed, at a rate that leaves the disk to others. Blocks.
+        """Copy the state store's flushed state to a draft, at a throttled rate. Blocks.
 
         Raises:
-            StoreFailed: the disk failed, or has too little room; nothing is left of the copy.
+            StoreFailed: the disk failed or has too little free space; the partial copy is removed.
             CorruptStore: the store cannot be read, or stop() was called.
         """
         path = self._directory / _DRAFT
@@ -111,21 +112,21 @@ class SnapshotFiles:
         return draft
 
     def _check_room(self) -> None:
-        """A log without room ends its node, and all replicas make their copies at about the same time."""
+        """Check for free space: a full log disk stops a node, and all replicas snapshot at about one time."""
         free = shutil.disk_usage(self._directory).free
         needed = copy_bytes(self._store) + _SPARED_BYTES
         if free < needed:
             raise StoreFailed(
-                f"{self._directory}: there is no room for a copy and the log beside it: {free // MIB} MiB are free, "
-                f"and {needed // MIB} needed; make room on the disk"
+                f"{self._directory}: not enough free space for a snapshot and the log: {free // MIB} MiB free, "
+                f"{needed // MIB} MiB needed; free up space on the disk"
             )
 
     def stop(self) -> None:
-        """The process ends: no draft is wanted any more. Never blocks."""
+        """Abort the current and any future draft, at shutdown. Never blocks."""
         self._stopped.set()
 
     def keep(self, manifest: Manifest, draft: SnapshotDraft) -> None:
-        """Make a draft a snapshot. Blocks. Raises StoreFailed."""
+        """Turn a draft into a snapshot. Blocks. Raises StoreFailed."""
         with _store_errors(self._directory):
             self._name(manifest, Path(draft.path))
 
@@ -134,48 +135,48 @@ class SnapshotFiles:
         Path(draft.path).unlink(missing_ok=True)
 
     def newest(self) -> Manifest | None:
-        """The newest whose every byte is as it was written; damaged ones are deleted. Blocks."""
+        """Return the manifest of the newest intact snapshot, deleting damaged ones along the way. Blocks."""
         return next((manifest for manifest, _ in self.whole()), None)
 
     def whole(self) -> Iterator[tuple[Manifest, Path]]:
-        """All such, the newest first, and where their contents lie. Blocks."""
+        """Yield the manifest and content path of each intact snapshot, newest first. Blocks."""
         with _store_errors(self._directory):
             for kept in self._kept():
                 if self._verify(kept):
                     yield kept.manifest, kept.content
 
     def find_whole(self, snapshot: bytes) -> str | None:
-        """As find(), if its every byte is as it was written; a damaged one is deleted. Blocks."""
+        """Like find(), but verify the content, and delete it if it is damaged. Blocks."""
         with _store_errors(self._directory):
             named = (kept for kept in self._kept() if kept.manifest.id == snapshot)
             return next((str(kept.content) for kept in named if self._verify(kept)), None)
 
     def find(self, snapshot: bytes) -> str | None:
-        """Where the content lies that has this id, or None. Blocks."""
+        """Return the content path of the snapshot with this ID, or None. Blocks."""
         with _store_errors(self._directory):
             return next((str(kept.content) for kept in self._kept() if kept.manifest.id == snapshot), None)
 
     def has_sound_rows(self, content: str) -> bool:
-        """Whether no row of a content had rotted before it was copied. Blocks."""
+        """Return whether every row of a snapshot matches its checksum. Blocks."""
         return has_sound_rows(Path(content))
 
     def read(self, snapshot: bytes, offset: int) -> bytes:
-        """Up to SNAPSHOT_PIECE_BYTES_MAX of a content from an offset on; none at its end. Blocks.
+        """Read up to SNAPSHOT_PIECE_BYTES_MAX bytes of a snapshot from `offset`; empty at the end. Blocks.
 
         Raises:
-            NothingToDo: it is not here any more.
+            NothingToDo: the snapshot no longer exists.
             StoreFailed: the disk failed.
         """
         path = self.find(snapshot)
         if path is None:
-            raise NothingToDo("that snapshot is not here any more: a newer one is")
+            raise NothingToDo("that snapshot has been replaced by a newer one")
         self._read_at[snapshot] = time.monotonic()
         with _store_errors(self._directory), Path(path).open("rb") as content:
             content.seek(offset)
             return content.read(SNAPSHOT_PIECE_BYTES_MAX)
 
     def received(self, snapshot: bytes) -> int:
-        """How many bytes of another's snapshot are here; what is here of others is deleted. Blocks."""
+        """Return how many bytes of a snapshot have been received, and delete other partial downloads. Blocks."""
         part = self._part(snapshot)
         with _store_errors(self._directory):
             make_directories(self._directory)
@@ -185,20 +186,22 @@ class SnapshotFiles:
             return part.stat().st_size if part.exists() else 0
 
     def receive(self, snapshot: bytes, offset: int, data: bytes) -> None:
-        """Add the bytes that follow. Blocks. Raises StoreFailed."""
+        """Append the next chunk to a partial download. Blocks. Raises StoreFailed."""
         with _store_errors(self._directory), self._part(snapshot).open("ab") as content:
             if content.tell() != offset:
-                raise OSError(errno.EIO, f"bytes at {offset} do not follow {content.tell()}")
+                raise OSError(
+                    errno.EIO, f"a chunk at offset {offset} does not follow the {content.tell()} bytes received"
+                )
             content.write(data)
             if offset // SYNC_BYTES != (offset + len(data)) // SYNC_BYTES:
                 content.flush()
-                os.fdatasync(content.fileno())  # else the log's syncs wait for all of it at once
+                os.fdatasync(content.fileno())  # otherwise WAL syncs would wait for the whole file at once
 
     def complete(self, manifest: Manifest) -> None:
-        """All was received: verify it, and make it a snapshot like our own. Blocks.
+        """Verify a finished download and store it as a local snapshot. Blocks.
 
         Raises:
-            CorruptStore: it is not what its id says, or a row of it has rotted; what was received is deleted.
+            CorruptStore: the content does not match its ID or has a corrupt row; the download is deleted.
             StoreFailed: the disk failed.
         """
         part = self._part(manifest.id)
@@ -206,13 +209,13 @@ class SnapshotFiles:
             if _id_of(part) != manifest.id or not has_sound_rows(part):
                 part.unlink()
                 raise CorruptStore(
-                    f"the snapshot of entry {manifest.index} that was received is damaged; it is fetched anew"
+                    f"the received snapshot at entry {manifest.index} is damaged and will be fetched again"
                 )
             sync_file(part)
             self._name(manifest, part)
 
     def _name(self, manifest: Manifest, content: Path) -> None:
-        """Content first: with its manifest it is all there."""
+        """Rename the content into place, then write the manifest, which marks the snapshot as complete."""
         name = f"{manifest.index:016d}-{manifest.term:08d}"
         content.rename(self._directory / (name + _CONTENT))
         sync_directory(self._directory)
@@ -229,10 +232,10 @@ class SnapshotFiles:
         named = {found.content.stem for found in kept}
         for path in self._directory.glob(f"*{_CONTENT}"):
             if path.stem not in named and path.name != _DRAFT:
-                path.unlink()  # a crash came between its name and its manifest's
+                path.unlink()  # left by a crash before its manifest was written
 
     def _verify(self, kept: _Kept) -> bool:
-        """Whether it is whole; if not, it is deleted."""
+        """Return whether a snapshot is intact, and delete it if not."""
         try:
             is_whole = _id_of(kept.content) == kept.manifest.id
         except OSError as error:
@@ -240,7 +243,7 @@ class SnapshotFiles:
                 raise
             is_whole = False
         if not is_whole:
-            _log.warning("%s is damaged, and is deleted; see to the disk", kept.content)
+            _log.warning("%s is damaged and is being deleted; check the disk", kept.content)
             self._delete(kept)
         return is_whole
 
@@ -250,7 +253,7 @@ class SnapshotFiles:
         sync_directory(self._directory)
 
     def _kept(self) -> list[_Kept]:
-        """Those with a manifest of ours, the newest first."""
+        """Return the snapshots that have a valid manifest for this volume, newest first."""
         return [
             found for path in sorted(self._directory.glob(f"*{_MANIFEST}"), reverse=True) for found in self._open(path)
         ]
@@ -269,7 +272,7 @@ class SnapshotFiles:
 
 
 def _id_of(path: Path) -> bytes:
-    """What names a content."""
+    """Compute a snapshot's ID from its content."""
     digest, length = blake3(), 0
     with path.open("rb") as content:
         while data := content.read(SNAPSHOT_PIECE_BYTES_MAX):
@@ -283,4 +286,4 @@ def _store_errors(directory: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise StoreFailed(f"{directory}: {error.strerror}; see to the disk, or make room on it") from error
+        raise StoreFailed(f"{directory}: {error.strerror}; check the disk, or free up space on it") from error

@@ -1,13 +1,16 @@
-"""Files of removed shards, kept to be written over: no room has to be found for what takes their place.
+"""A pool of deleted shard files that are reused for new shards, to avoid block allocation.
 
-To a new file the file system first gives blocks, and a thin disk below it space, while its syncs wait; over an old one
-they have only bytes to write (docs/PERFORMANCE.md has the figures). And nothing has to be discarded meanwhile.
+For a new file, the file system must allocate blocks, and a thin-provisioned disk must allocate space, while syncs wait.
+Overwriting an existing file only writes data, and also avoids discards.
 
-Rules: only files that are large, in whole blocks, and open nowhere are written over: a reader that was faster than the
-removal keeps what it reads, and of two who have the brick open one takes a file. A file has its new name only when its
-new content is durable; a power cut before leaves it here, where nobody reads. What is kept is little of what the disk
-has free, and is given back when that shrinks, and ten minutes after the last removal. Any thread may call. These
-raise OSError.
+- Only large files that consist of whole blocks and are not open anywhere are overwritten. A reader that opened a shard
+  before its removal keeps seeing the old data, and if the brick is open twice, only one user gets each file.
+- A file is renamed only after its new content is durable. A power failure before that leaves it in the pool, where it
+  is never read.
+- The pool uses a small fraction of the disk's free space. It is emptied when free space shrinks, and ten minutes after
+  the last removal.
+
+All methods are thread-safe and raise OSError.
 """
 
 import fcntl
@@ -26,36 +29,36 @@ from dwd.adapters.direct_files import BLOCK_BYTES, DIRECT_BYTES_MIN, Staging
 from dwd.adapters.durable_files import sync_directory
 from dwd.model.units import MIB
 
-SPARE_BYTES_MAX: Final = 256 * MIB  # of one brick; what is removed beyond it is deleted
-_SHARE: Final = 256  # of what the disk has free: one in so many bytes
+SPARE_BYTES_MAX: Final = 256 * MIB  # per brick; files removed beyond this are deleted
+_SHARE: Final = 256  # the pool uses at most 1/_SHARE of the disk's free space
 KEPT_S_MAX: Final = 600.0  # after the last removal
 _DIRECTORY_MODE: Final = 0o700
 _FILE_MODE: Final = 0o600
 
 
 class SpareFiles:
-    """Those of one brick, in a folder of its own."""
+    """One brick's pool of spare files, in its own directory."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._lock = threading.Lock()  # guards the table, never I/O
+        self._lock = threading.Lock()  # protects the table; never held during I/O
         self._sizes: dict[Path, int] = {}
         self._kept_at = monotonic()
         for path in folder.iterdir() if folder.is_dir() else ():
-            with suppress(FileNotFoundError):  # whoever else has the brick open takes them, too
+            with suppress(FileNotFoundError):  # another process with the brick open may take them too
                 self._put(path, path.lstat().st_size)
 
     @property
     def kept_bytes(self) -> int:
-        """What would be free without them."""
+        """The total size of the pooled files in bytes."""
         with self._lock:
             return sum(self._sizes.values())
 
     def keep(self, path: Path) -> bool:
-        """Take a file that is not wanted any more out of its folder. False: it is of no use, and stays where it is."""
+        """Move an unwanted file into the pool. Return False, leaving it in place, if it cannot be reused."""
         try:
             return self._keep(path)
-        except OSError:  # no inode or quota left, another device, or somebody was faster: deleting may work
+        except OSError:  # out of inodes or quota, a different device, or a lost race; deletion may still work
             return False
 
     def _keep(self, path: Path) -> bool:
@@ -67,16 +70,17 @@ class SpareFiles:
         if self.kept_bytes + size > self._most(path.parent):
             return False
         self._folder.mkdir(mode=_DIRECTORY_MODE, exist_ok=True)
-        kept = self._folder / f"{path.name}.{secrets.token_hex(8)}"  # its own: the shard may come and go again
+        # unique name: the same shard may be written and removed again
+        kept = self._folder / f"{path.name}.{secrets.token_hex(8)}"
         path.rename(kept)
         self._put(kept, size)
         self._kept_at = monotonic()
         return True
 
     def write(self, path: Path, parts: Sequence[bytes | memoryview], staging: Staging) -> bool:
-        """Write a new file over a spare one; it and its name are durable when this returns. False: none is like it.
+        """Create a file by overwriting a spare one. Its content and name are durable on return.
 
-        A failure leaves neither.
+        Return False if no suitable spare file is available. A failure leaves neither file behind.
         """
         size = sum(map(len, parts))
         spare = self._take(size)
@@ -87,7 +91,7 @@ class SpareFiles:
         except OSError:
             self._put(spare, size)
             raise
-        written = False  # but the name is ours from now on
+        written = False  # the name is now reserved, even though nothing is written yet
         try:
             written = _write_over(spare, path, parts, staging)
         finally:
@@ -98,13 +102,13 @@ class SpareFiles:
         return written
 
     def fit(self) -> None:
-        """Delete them when the disk can spare less by now, or nothing was removed for a while."""
+        """Empty the pool if it exceeds its share of free space or nothing has been added for a while."""
         is_old = monotonic() - self._kept_at > KEPT_S_MAX
         if is_old or self.kept_bytes > self._most(self._folder.parent):
             self.clear()
 
     def clear(self) -> bool:
-        """Delete them all; whether there were any."""
+        """Delete all pooled files, and return whether there were any."""
         with self._lock:
             paths, self._sizes = list(self._sizes), {}
         for path in paths:
@@ -128,7 +132,7 @@ class SpareFiles:
 
 
 def _write_over(spare: Path, path: Path, parts: Sequence[bytes | memoryview], staging: Staging) -> bool:
-    """Make the bytes durable in a file, and give it its name. False: somebody has it open, or took it away."""
+    """Durably overwrite a spare file and rename it. Return False if it is open elsewhere or is gone."""
     try:
         fd = os.open(spare, os.O_WRONLY | os.O_DIRECT | os.O_NOFOLLOW | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -138,7 +142,7 @@ def _write_over(spare: Path, path: Path, parts: Sequence[bytes | memoryview], st
             return False
         staging.write(fd, parts)
         os.fdatasync(fd)
-        spare.rename(path)  # while it is open: nobody else who has the brick open may take it
+        spare.rename(path)  # rename while it is open, so that no other user of the brick can take it
         sync_directory(path.parent)
     except FileNotFoundError:
         return False
@@ -148,9 +152,10 @@ def _write_over(spare: Path, path: Path, parts: Sequence[bytes | memoryview], st
 
 
 def _is_open_here_only(fd: int) -> bool:
-    """The kernel gives a write lease only to one who has the file for himself; some file systems give none."""
+    """Return whether the file is open nowhere else, by taking a write lease (not always supported)."""
     try:
-        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)  # whoever opens it now sends a signal: SIGIO would end us
+        # a concurrent open signals this process, and SIGIO would kill it
+        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
     except OSError:
         return False
@@ -159,6 +164,6 @@ def _is_open_here_only(fd: int) -> bool:
 
 
 def _is_only_name(fd: int, spare: Path, size: int) -> bool:
-    """Whether a file is still here, and nowhere else, and as long as it was."""
+    """Return whether the file is still in the pool, has no other links, and has the expected size."""
     found = os.fstat(fd)
     return os.path.samestat(found, spare.lstat()) and found.st_nlink == 1 and found.st_size == size

@@ -1,6 +1,6 @@
-"""The durable store as it was at one moment, read-only, while the store itself goes on.
+"""Read-only, point-in-time views and copies of the state store, taken while it remains in use.
 
-It must be opened in the process that owns the store. A long life lets SQLite's log grow.
+A view must be opened in the process that owns the store. A long-lived view makes SQLite's WAL grow.
 """
 
 import os
@@ -19,7 +19,8 @@ from dwd.model.errors import CorruptStore
 from dwd.model.ids import LogIndex
 
 _PAGE_ROWS: Final = 512
-_CHECK_STEPS: Final = 20_000  # of SQLite's machine between two rests of a check: some thousand rows, some milliseconds
+# SQLite VM instructions between pauses in a check: a few thousand rows, a few milliseconds
+_CHECK_STEPS: Final = 20_000
 _REST_S: Final = 0.002
 _GET: Final = "SELECT v FROM kv WHERE k = ?"
 _PAGE: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k LIMIT ?"
@@ -30,31 +31,31 @@ _USED_BYTES: Final = """
 
 
 class SqliteSnapshot:
-    """A namespace Store that cannot be changed."""
+    """A read-only implementation of the namespace `Store`."""
 
     def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
         self._path = path
         self._connection = connection
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value for a key, or None."""
         row = self._connection.execute(_GET, (key,)).fetchone()
         return None if row is None else unseal(self._path, key, row[0])
 
     def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The value of each, or None."""
+        """Return the value for each key, or None where it is missing."""
         return list(map(self.get, keys))
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Never."""
-        raise InvariantViolated(f"T9: a snapshot was changed: {key!r}, {len(value)} bytes")
+        """Raise InvariantViolated (T9): a snapshot is read-only."""
+        raise InvariantViolated(f"T9: attempt to modify a snapshot: {key!r}, {len(value)} bytes")
 
     def delete(self, key: bytes) -> None:
-        """Never."""
-        raise InvariantViolated(f"T9: a snapshot was changed: {key!r}")
+        """Raise InvariantViolated (T9): a snapshot is read-only."""
+        raise InvariantViolated(f"T9: attempt to modify a snapshot: {key!r}")
 
     def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
-        """Rows with start <= key < end in key order."""
+        """Yield the rows with start <= key < end, in key order."""
         left = limit or -1
         while left:
             page = _PAGE_ROWS if left < 0 else min(left, _PAGE_ROWS)
@@ -67,23 +68,23 @@ class SqliteSnapshot:
             start = rows[-1][0] + b"\0"
 
     def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """The row with the greatest key in [start, end), or None."""
+        """Return the row with the greatest key in [start, end), or None."""
         row = self._connection.execute(_LAST, (start, end)).fetchone()
         return None if row is None else (row[0], unseal(self._path, row[0], row[1]))
 
 
 def copy_state(path: Path, target: Path, pace: CopyPace | None = None) -> LogIndex:
-    """Write what the last flush left into a new file, and say which command was the last in it. Blocks.
+    """Copy the state as of the last flush to a new file, and return the copy's applied index. Blocks.
 
-    The file is not synced yet. Without `pace` it goes as fast as it can.
+    The file is not synced. Without `pace`, the copy is not throttled.
 
     Raises:
-        CorruptStore: the store cannot be read, or the copy not be written.
+        CorruptStore: the store cannot be read, or the copy cannot be written.
     """
     try:
         with closing(connect_snapshot(path, SNAPSHOT_CACHE)) as connection:
             connection.set_progress_handler(pace, STEPS)
-            connection.execute("VACUUM INTO CAST(? AS TEXT)", (os.fsencode(target),))  # a name is bytes
+            connection.execute("VACUUM INTO CAST(? AS TEXT)", (os.fsencode(target),))  # paths may not be UTF-8
         with closing(_connect_copy(target)) as copy:
             return applied_index_of(target, copy)
     except SQL_ERRORS as error:
@@ -91,7 +92,7 @@ def copy_state(path: Path, target: Path, pace: CopyPace | None = None) -> LogInd
 
 
 def copy_bytes(path: Path) -> int:
-    """How long a copy of a store would be, at most. Blocks. Raises CorruptStore."""
+    """Return an upper bound on the size of a copy of the store, in bytes. Blocks. Raises CorruptStore."""
     try:
         with closing(connect_snapshot(path, SNAPSHOT_CACHE)) as connection:
             return int(connection.execute(_USED_BYTES).fetchone()[0])
@@ -100,7 +101,7 @@ def copy_bytes(path: Path) -> int:
 
 
 def has_sound_rows(copy: Path) -> bool:
-    """Whether every row of a copy can be read and matches its seal. Blocks, and rests now and then."""
+    """Return whether every row of a copy is readable and matches its checksum. Blocks, with short pauses."""
     try:
         with closing(_connect_copy(copy)) as connection:
             connection.set_progress_handler(lambda: time.sleep(_REST_S), _CHECK_STEPS)
@@ -112,21 +113,21 @@ def has_sound_rows(copy: Path) -> bool:
 
 
 def _connect_copy(path: Path) -> sqlite3.Connection:
-    """Nothing may appear beside a copy: it is not opened as a store is."""
+    """Open a copy as immutable, so that SQLite creates no side files next to it."""
     return sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1", uri=True)
 
 
 @contextmanager
 def open_snapshot(path: Path) -> Iterator[SqliteSnapshot]:
-    """What the last flush left; it stays as it is until the end of the block. Blocks.
+    """Open a view of the state as of the last flush, which stays fixed until the block exits. Blocks.
 
     Raises:
-        CorruptStore: it cannot be read.
+        CorruptStore: the store cannot be read.
     """
     try:
         with closing(connect_snapshot(path, SNAPSHOT_CACHE)) as connection:
             connection.execute("BEGIN")
-            connection.execute("SELECT k FROM kv LIMIT 1").fetchall()  # from here on the transaction sees one state
+            connection.execute("SELECT k FROM kv LIMIT 1").fetchall()  # the first read fixes the transaction's view
             yield SqliteSnapshot(path, connection)
     except SQL_ERRORS as error:
         raise CorruptStore(f"{path}: {error}") from error

@@ -1,7 +1,8 @@
-"""Give a replica whose state store is damaged, and whose log is sound, a state that the log goes on from.
+"""Recovery of a replica whose state store is damaged but whose log is intact.
 
-All that it promised is in the log, which is not touched: so it keeps its vote, and applies the log as at any start. The
-state is that of the newest snapshot that is whole and fits, or the empty one while the log has its first entry.
+Everything that the replica promised is in the log, which is not modified. It therefore keeps its vote, and replays the
+log as in any other start. The new state is the newest intact snapshot that the log continues from, or the empty state
+if the log still has its first entry.
 """
 
 import logging
@@ -24,13 +25,14 @@ _log = logging.getLogger(__name__)
 
 
 def rebuild_state(folder: DataFolder, volume: VolumeId, damage: CorruptStore) -> bool:
-    """Put an earlier state in the place of the damaged one, which is kept aside. Blocks.
+    """Replace the damaged state store with an earlier state, keeping the damaged one in damaged/. Blocks.
 
-    False: the log goes on from none that is here; or there are no others, so that only the state store could have told
-    whether the log is as long as it was. Neither of the two was changed.
+    Return False, changing neither the log nor the store, if the log does not continue from any local state. Also return
+    False if the node has no peers, because then only the state store could have shown whether the log has lost its
+    tail.
 
     Raises:
-        StoreFailed, WalFault: the disk failed, or is full.
+        StoreFailed, WalFault: the disk failed or is full.
     """
     if not folder.in_cluster or not ReachFile(folder.reach).kept.bound:
         return False
@@ -38,8 +40,8 @@ def rebuild_state(folder: DataFolder, volume: VolumeId, damage: CorruptStore) ->
         if _fits(folder, volume, index, term):
             _put_state(folder, volume, content)
             _log.warning(
-                "this node goes on from the state after entry %d and its log, and has lost nothing; "
-                "what was there is kept in %s: %s",
+                "this node is recovering from the state as of entry %d and its log, with no data loss; the "
+                "damaged state store is kept in %s: %s",
                 *(index, folder.path / "damaged", damage),
             )
             return True
@@ -47,7 +49,7 @@ def rebuild_state(folder: DataFolder, volume: VolumeId, damage: CorruptStore) ->
 
 
 def _states(folder: DataFolder, volume: VolumeId) -> Iterator[tuple[LogIndex, Term, Path | None]]:
-    """The last entry of each that is here and sound, and its content; the newest first, the empty one last."""
+    """Yield the last index, term and content of each intact snapshot, newest first, then the empty state."""
     for manifest, content in SnapshotFiles(folder.snapshots, folder.store, volume).whole():
         if has_sound_rows(content):
             yield manifest.index, manifest.term, content
@@ -70,5 +72,5 @@ def _put_state(folder: DataFolder, volume: VolumeId, content: Path | None) -> No
             shutil.copyfile(content, target.store)
             sync_file(target.store)
         except OSError as error:
-            raise StoreFailed(f"{target.store}: {error.strerror}; see to the disk, or make room on it") from error
+            raise StoreFailed(f"{target.store}: {error.strerror}; check the disk, or free up space on it") from error
     folder.end_restoring()

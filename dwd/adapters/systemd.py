@@ -1,4 +1,4 @@
-"""Tell systemd that the daemon is ready or stopping (sd_notify(3)); elsewhere this does nothing."""
+"""Readiness and shutdown notifications for systemd (sd_notify(3)). They do nothing outside systemd."""
 
 import os
 import socket

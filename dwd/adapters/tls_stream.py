@@ -1,8 +1,10 @@
-"""A TLS connection with as little between it and its owner as trio allows: the port PeerStream.
+"""A low-overhead TLS stream for trio: the `PeerStream` implementation.
 
-Rules: nothing here blocks the loop. Receiving gives way once; sending not at all while the socket takes it: what it
-does not take waits in a queue, and one task sends it as there is room. The kernel ends a connection whose other end has
-gone without a word: it asks in silence, and gives up after GONE_S, also on bytes that nobody has taken for as long.
+Nothing here blocks the event loop. Receiving yields to the scheduler once. Sending does not yield while the socket
+accepts data; the remainder is queued, and one task sends it as the socket becomes writable.
+
+The kernel detects a peer that has vanished. It sends keepalive probes on an idle connection, and closes the connection
+when probes or data have gone unacknowledged for GONE_S seconds.
 """
 
 import socket
@@ -19,16 +21,16 @@ from dwd.model.errors import NotTrusted, Unreachable
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.units import KIB, MIB
 
-SHAKE_S_MAX: Final = 10.0  # hang up: the other end does not get on with TLS
-SEND_S_MAX: Final = 10.0  # hang up: the other end takes nothing of what it is sent
-GONE_S: Final = 4  # a link that was cut and mended is dialled anew: TCP itself would wait for much longer
+SHAKE_S_MAX: Final = 10.0  # disconnect if the TLS handshake takes longer
+SEND_S_MAX: Final = 10.0  # disconnect if the peer accepts no data for this long
+GONE_S: Final = 4  # reconnect promptly after a network outage; TCP's own timeouts are much longer
 _PROBES: Final = 2
-_RECORD_BYTES: Final = 16 * KIB  # of TLS: one call of OpenSSL takes or gives so much
+_RECORD_BYTES: Final = 16 * KIB  # one TLS record, the most that one OpenSSL call sends or receives
 _DRAINED_BYTES: Final = 4 * MIB
 
 
 def tune(connection: socket.socket) -> None:
-    """Send small frames at once, and notice when the other end is gone. Raises OSError."""
+    """Disable Nagle's algorithm and enable dead peer detection. Raises OSError."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, GONE_S - _PROBES)
@@ -38,20 +40,22 @@ def tune(connection: socket.socket) -> None:
 
 
 class TlsStream:
-    """One connection. Its owner bounds what it puts: see `waiting_bytes` and drained()."""
+    """One TLS connection. The owner must limit how much it queues: see `waiting_bytes` and drained()."""
 
     def __init__(
         self, connection: socket.socket, credentials: Credentials, remote: str, dialled: NodeId | None
     ) -> None:
-        """Take over a connected socket; to be secured. `dialled`: who ought to be there; None: it was accepted.
+        """Take ownership of a connected socket. Call secure() next.
+
+        `dialled` is the expected peer of an outgoing connection, or None for an incoming one.
 
         Raises:
-            OSError: the other end is gone already; the socket is still the caller's.
+            OSError: the peer has already disconnected. The caller still owns the socket.
         """
-        connection.getpeername()  # whether anybody is there: ssl asks, too, but then it has taken the socket already
-        connection.setblocking(False)  # noqa: FBT003 - the name says it
+        connection.getpeername()  # fail early: ssl makes the same check, but only after taking over the socket
+        connection.setblocking(False)  # noqa: FBT003
         context = credentials.server if dialled is None else credentials.client
-        self._seen: bytes | None = None  # the other end's certificate (DER)
+        self._seen: bytes | None = None  # the peer's certificate (DER)
         name = None if dialled is None else credentials.server_name
         self._socket = context.wrap_socket(
             connection, server_side=dialled is None, do_handshake_on_connect=False, server_hostname=name
@@ -59,21 +63,21 @@ class TlsStream:
         self._credentials = credentials
         self._dialled = dialled
         self._queue: deque[memoryview] = deque()
-        self._chunk = memoryview(b"")  # what OpenSSL has begun to send: it must be given the same again
+        self._chunk = memoryview(b"")  # a partly sent chunk: OpenSSL requires a retry with the same data
         self._full = trio.Event()  # replaced when the queue is empty again
-        self._drained = trio.Event()  # replaced each time somebody has to wait for it
+        self._drained = trio.Event()  # replaced each time a task has to wait for it
         self.remote = remote
         self.certified: NodeId | None = None
-        self.volume: VolumeId | None = None  # that the other end's certificate is for: another region's, or ours
-        self.protocol = 0  # the version that both speak, once they are greeted
+        self.volume: VolumeId | None = None  # the volume in the peer's certificate: local, or a remote region's
+        self.protocol = 0  # the negotiated protocol version, set after the handshake
         self.waiting_bytes = 0
 
     async def secure(self) -> None:
-        """Do the handshake. What fails leaves the connection to be closed.
+        """Perform the TLS handshake. On failure, the caller must close the connection.
 
         Raises:
-            NotTrusted: the other end's certificate is not what it should be.
-            Unreachable: it does not speak TLS, hangs up, or is too slow.
+            NotTrusted: the peer's certificate is not acceptable.
+            Unreachable: the peer does not speak TLS, disconnects, or times out.
         """
         try:
             with trio.fail_after(SHAKE_S_MAX):
@@ -87,7 +91,7 @@ class TlsStream:
             distrust = trust_error(self.remote, error, self._credentials.server_name)
             raise distrust or Unreachable(f"{self.remote}: {error.strerror}") from error
         except trio.TooSlowError as error:
-            raise Unreachable(f"{self.remote}: it has not answered for {SHAKE_S_MAX:.0f} s") from error
+            raise Unreachable(f"{self.remote}: the TLS handshake timed out after {SHAKE_S_MAX:.0f} s") from error
         except NotTrusted as refusal:
             raise NotTrusted(f"{self.remote}: {refusal}") from refusal
         if found is not None:
@@ -95,7 +99,7 @@ class TlsStream:
 
     @property
     def is_trusted(self) -> bool:
-        """Whether the certificate that the other end has shown, if any, would be taken now, too."""
+        """Whether the certificate that the peer presented, if any, is still trusted."""
         return self._seen is None or self.volume is None or self._credentials.trusts(self._seen, self.volume)
 
     async def _shake(self) -> None:
@@ -110,7 +114,7 @@ class TlsStream:
                 return
 
     async def receive_into(self, space: memoryview) -> int:
-        """Wait for bytes, and say how many came; 0 at the end. Raises OSError, trio.ClosedResourceError."""
+        """Wait for data and return the byte count, 0 at end of stream. Raises OSError, trio.ClosedResourceError."""
         if self._socket.pending():
             await trio.lowlevel.checkpoint()
         else:
@@ -126,31 +130,31 @@ class TlsStream:
                 return self._receive_more(space, count) if count else 0
 
     def _receive_more(self, space: memoryview, count: int) -> int:
-        """Take what has come already: a record of TLS is little to give way for."""
+        """Read any further data that has already arrived, to avoid yielding once per TLS record."""
         while count % _RECORD_BYTES == 0 and count < len(space) and count < MIB:
             try:
                 more = self._socket.recv_into(space[count:])
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 break
             if not more:
-                break  # the end: the next call finds it again
+                break  # end of stream; the next call reports it
             count += more
         return count
 
     def put(self, *buffers: Buffer) -> None:
-        """Queue what the next flush() is to send."""
+        """Queue data for the next flush()."""
         for buffer in buffers:
             if len(buffer):
                 self._queue.append(memoryview(buffer))
                 self.waiting_bytes += len(buffer)
 
     def flush(self) -> None:
-        """Send what the socket takes now; run() sends the rest. Raises OSError."""
+        """Send as much as the socket accepts now; run() sends the rest. Raises OSError."""
         if not self._full.is_set() and not self._send_now():
             self._full.set()
 
     async def run(self) -> None:
-        """Send what had to wait. Returns when the connection is over."""
+        """Send queued data as the socket becomes writable. Returns when sending fails or times out."""
         while True:
             await self._full.wait()
             try:
@@ -166,7 +170,7 @@ class TlsStream:
             self._drained.set()
 
     async def drained(self) -> None:
-        """Wait until less than a few MiB wait to be sent."""
+        """Wait until no more than a few MiB remain to be sent."""
         while self.waiting_bytes > _DRAINED_BYTES:
             if self._drained.is_set():
                 self._drained = trio.Event()
@@ -184,7 +188,7 @@ class TlsStream:
         return True
 
     def _next_chunk(self) -> bool:
-        """Join what is small, so that a record of TLS and a system call carry as much as they can."""
+        """Take the next chunk, coalescing small buffers to fill each TLS record and system call."""
         queue = self._queue
         if not queue:
             return False
@@ -197,7 +201,7 @@ class TlsStream:
         return True
 
     def close(self) -> None:
-        """Hang up; who waits gets ClosedResourceError."""
+        """Close the connection. Waiting tasks get ClosedResourceError."""
         if self._socket.fileno() >= 0:
             trio.lowlevel.notify_closing(self._socket)
             with suppress(OSError):

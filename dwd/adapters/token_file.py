@@ -1,4 +1,4 @@
-"""A secret that somebody wrote into a file for us: what a caller from another machine must know."""
+"""The token file: an operator-provided secret that remote clients must present."""
 
 import stat
 from pathlib import Path
@@ -11,19 +11,21 @@ _CHARACTERS_MAX: Final = 1024
 
 
 def read_token(path: Path) -> str:
-    """The secret, without the spaces around it.
+    """Read the token, stripped of surrounding whitespace.
 
     Raises:
-        BadConfig: it cannot be read, others may read it, or it can be guessed.
+        BadConfig: the file is unreadable or accessible to other users, or the token is too short or malformed.
     """
     try:
         if path.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-            raise BadConfig(f"{path}: others may read it, and it is a secret: chmod 600")
+            raise BadConfig(f"{path}: the token file is accessible to other users; restrict it with chmod 600")
         with path.open("rb") as file:
             raw = file.read(_CHARACTERS_MAX + 1).strip()
     except OSError as error:
         raise BadConfig(f"{path}: cannot be read: {error.strerror}") from error
     text = raw.decode("ascii", "replace")
     if not (_CHARACTERS_MIN <= len(text) <= _CHARACTERS_MAX and text.isprintable() and text.isascii()):
-        raise BadConfig(f"{path}: a token has {_CHARACTERS_MIN} to {_CHARACTERS_MAX} printable characters, on one line")
+        raise BadConfig(
+            f"{path}: the token must be a single line of {_CHARACTERS_MIN} to {_CHARACTERS_MAX} printable characters"
+        )
     return text

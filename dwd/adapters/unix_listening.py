@@ -1,8 +1,7 @@
-"""Listening on unix sockets: stale-socket rule, modes, who the peer is.
+"""Listening Unix sockets: stale socket removal, permissions and peer credentials.
 
-Rules: the caller of open_listener holds the lock of the data folder, so nobody else is between our
-looking and our binding. A socket's file has its final mode from its first moment, and is removed
-when it is closed.
+The caller of open_listener holds the data directory lock, so no other daemon can bind between the check and the bind. A
+socket file never has wider permissions than its final mode, and is removed on close.
 """
 
 import grp
@@ -29,12 +28,12 @@ _PROBE_S: Final = struct.pack("ll", 1, 0)
 
 @asynccontextmanager
 async def open_listener(folder: Path, name: str, group: str | None = None) -> AsyncIterator[trio.SocketListener]:
-    """Listen on folder/name: for the owner only, or for a group too.
+    """Listen on folder/name, accessible to the owner and optionally to a group.
 
     Raises:
-        DataBusy: somebody listens there.
-        BadConfig: something else than a socket is in the way, or there is no such group.
-        Fault: the folder cannot be written.
+        DataBusy: another process is listening there.
+        BadConfig: the path exists and is not a socket, or the group does not exist.
+        Fault: the directory cannot be written.
     """
     gid = None if group is None else _gid_of(group)
     path = folder / name
@@ -51,24 +50,24 @@ async def open_listener(folder: Path, name: str, group: str | None = None) -> As
 
 
 def peer_of(stream: trio.SocketStream) -> Peer:
-    """Who connected, as the kernel saw it then."""
+    """Return the peer's credentials, as the kernel recorded them when it connected."""
     raw = stream.socket.getsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_PEERCRED, UCRED.size)
     return Peer(*UCRED.unpack(raw))
 
 
 def _remove_stale(folder_fd: int, path: Path) -> None:
-    """Remove the socket of a daemon that was killed.
+    """Remove a stale socket left by a killed daemon.
 
     Raises:
-        DataBusy: somebody listens on it, or it cannot be known.
-        BadConfig: it is no socket.
+        DataBusy: a process is listening on it, or that cannot be ruled out.
+        BadConfig: the path is not a socket.
     """
     try:
         mode = os.stat(path.name, dir_fd=folder_fd, follow_symlinks=False).st_mode
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise BadConfig(f"{path} is in the way: it is no socket; move it elsewhere")
+        raise BadConfig(f"{path} exists and is not a socket; move it elsewhere")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _PROBE_S)
         try:
@@ -77,14 +76,18 @@ def _remove_stale(folder_fd: int, path: Path) -> None:
             os.unlink(path.name, dir_fd=folder_fd)
             return
         except OSError as error:
-            raise DataBusy(f"{path}: a daemon seems to listen there ({error.strerror}); stop it first") from error
-    raise DataBusy(f"{path}: a daemon listens there; stop it first, or use another data folder")
+            raise DataBusy(
+                f"{path}: a daemon appears to be listening on this socket ({error.strerror}); stop it first"
+            ) from error
+    raise DataBusy(
+        f"{path}: a daemon is already listening on this socket; stop it first, or use another data directory"
+    )
 
 
 def _bind(folder_fd: int, path: Path, gid: int | None) -> socket.socket:
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        os.fchmod(listening.fileno(), _OWNER_ONLY)  # Linux gives it to the file that bind makes
+        os.fchmod(listening.fileno(), _OWNER_ONLY)  # Linux applies this mode to the file that bind creates
         listening.bind(address_of(folder_fd, path))
         if gid is not None:
             os.chown(path.name, -1, gid, dir_fd=folder_fd, follow_symlinks=False)

@@ -1,4 +1,4 @@
-"""Clocks, behind their ports: the time of day, the kernel's for files, and one that never jumps."""
+"""Clock drivers: the wall clock, the kernel's file timestamp clock, and a monotonic clock."""
 
 import os
 import time
@@ -6,45 +6,50 @@ from functools import cache
 
 
 class SystemClock:
-    """The clock of this machine (ports.WallClock)."""
+    """The system's wall clock (`WallClock`)."""
 
     def now_ns(self) -> int:
-        """Nanoseconds since 1970, UTC."""
+        """Return the time in nanoseconds since the Unix epoch."""
         return time.time_ns()
 
 
 class FileClock:
-    """The clock by which this machine's kernel stamps files (ports.WallClock).
+    """The clock that the kernel uses for file timestamps (`WallClock`).
 
-    What utimensat and its kin mean by "now" is the kernel's to say, and pyfuse3 hands it on. It ticks, some
-    milliseconds wide, but never falls behind a time that was shown of any file (multigrain timestamps, Linux 6.13;
-    before, all of them tick). By another clock a file that was touched would be older than one that was written before
-    it, or what was written next older than it, and make would build too much, or too little.
+    The kernel decides what "now" means for utimensat and related calls, and pyfuse3 passes that value on. This clock
+    advances in ticks of a few milliseconds, but never falls behind a timestamp already reported for any file
+    (multigrain timestamps, Linux 6.13; on older kernels all timestamps are coarse). With a different clock, a touched
+    file could appear older than one written before it, or newer than one written after it, and make would rebuild too
+    much or too little.
 
-    What was changed after somebody had looked must be seen to have changed, and here two processes stamp one file, the
-    mount and the daemon. So each time is later than all that were shown: the kernel gives a finer one to a file whose
-    time was looked at in this tick, but the one of another file again.
+    A change made after a stat must be visible as a change, and two processes, the mount and the daemon, set timestamps
+    on the same file. Each value must therefore be later than all those already reported. The kernel gives a
+    fine-grained timestamp to a file whose time was queried during the current tick, but otherwise may reuse another
+    file's timestamp.
     """
 
     def now_ns(self) -> int:
-        """Nanoseconds since 1970, UTC: what a file gets that is touched now. Takes some microseconds."""
+        """Return the timestamp that a file touched now would get, in nanoseconds since the Unix epoch.
+
+        Takes a few microseconds.
+        """
         file, before = _file(), time.clock_gettime_ns(time.CLOCK_REALTIME)
         os.utime(file)
         if (given := os.fstat(file).st_mtime_ns) > before:
-            return given  # no file can have had this one
+            return given  # no other file can have had this timestamp
         os.utime(file)
         return os.fstat(file).st_mtime_ns
 
 
 @cache
 def _file() -> int:
-    """One for the process, in memory."""
+    """Return the process-wide in-memory file that is used to sample the clock."""
     return os.memfd_create("dwd-clock")
 
 
 class BootClock:
-    """The time since this machine started (ports.SteadyClock); it goes on while the machine sleeps."""
+    """The time since boot (`SteadyClock`), which keeps advancing during suspend."""
 
     def now_ns(self) -> int:
-        """Nanoseconds."""
+        """Return the time since boot in nanoseconds."""
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME)

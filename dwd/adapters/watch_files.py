@@ -1,4 +1,4 @@
-"""The files that other programs watch us with, written into a folder: Grafana's dashboards and Prometheus's rules."""
+"""Export of the Grafana dashboards and Prometheus rules to a directory."""
 
 from pathlib import Path
 from typing import Final
@@ -11,12 +11,12 @@ RULES_NAME: Final = "dwfs-rules.yaml"
 
 
 def write_watch_files(folder: Path) -> list[Path]:
-    """Write them all; those of an older version are replaced. Raises StoreFailed."""
+    """Write all files, replacing existing ones, and return their paths. Raises StoreFailed."""
     files = {f"{dashboard.uid}.json": as_json(dashboard) for dashboard in DASHBOARDS} | {RULES_NAME: in_yaml()}
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for name, text in files.items():
             (folder / name).write_text(text, encoding="utf-8")
     except OSError as error:
-        raise StoreFailed(f"{folder}: {error.strerror}; name a folder that can be written") from error
+        raise StoreFailed(f"{folder}: {error.strerror}; specify a writable directory") from error
     return [folder / name for name in files]

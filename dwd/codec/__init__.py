@@ -1,5 +1,5 @@
-"""The bytes that leave the process: pages and records of what lies on disk, frames of what goes over a socket.
+"""On-disk and on-wire encodings: pages, records and socket frames.
 
-Every format is versioned and checksummed. A decoder returns the value or raises, and never guesses.
-docs/FORMATS.md lists the layouts; tests/golden/ holds the bytes of every version ever written.
+Every format is versioned and checksummed. A decoder either returns the value or raises; it never guesses.
+docs/FORMATS.md lists the layouts, and tests/golden/ holds samples of every version ever written.
 """

@@ -1,6 +1,6 @@
-"""What background work may take on a node: DATA/budget.
+"""DATA/budget: a node's resource limits for background work.
 
-A sealed value (dwd.codec.sealed_value) with the magic "dwfs-bud".
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-bud".
 """
 
 from typing import Annotated, Final
@@ -15,11 +15,11 @@ _POSITIVE: Final = msgspec.Meta(gt=0)
 
 
 class Budget(msgspec.Struct, frozen=True, array_like=True):
-    """At most; None: what the machine has."""
+    """Limits for background work. None means no limit."""
 
     bytes_per_s: Annotated[int, _POSITIVE] | None = None
-    operations_per_s: Annotated[int, _POSITIVE] | None = None  # reads and writes of a shard
-    # What is degraded is to be whole so long after it was found, whatever else goes on.
+    operations_per_s: Annotated[int, _POSITIVE] | None = None  # shard reads and writes
+    # Degraded data should be repaired within this time of its detection, regardless of other load.
     deadline_s: Annotated[float, _POSITIVE] | None = None
 
 
@@ -27,15 +27,15 @@ _decoder = msgspec.msgpack.Decoder(Budget)
 
 
 def encode_budget(budget: Budget) -> bytes:
-    """The content of the file."""
+    """Encode the budget file."""
     return seal_value(_MAGIC, _VERSION, budget)
 
 
 def decode_budget(raw: bytes) -> Budget:
-    """Read the file's content.
+    """Decode the budget file.
 
     Raises:
-        CorruptIdentity: it is damaged or no such file.
-        FormatTooNew: a newer version wrote it.
+        CorruptIdentity: the data is damaged or is not a budget file.
+        FormatTooNew: it was written by a newer version.
     """
     return unseal_value(raw, _MAGIC, _VERSION, _decoder)

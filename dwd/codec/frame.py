@@ -1,13 +1,13 @@
-"""Frames of the sockets: a checked header, a msgpack body, and raw bytes behind it.
+"""Socket framing: a checksummed header, a msgpack body and a raw payload.
 
     offset  bytes
     0       4      magic "dwf1"
-    4       4      length of the body
-    8       4      length of the payload
-    12      8      correlation: a reply has its request's; 0 is a message that nobody asked for
-    20      4      low half of the XXH3-64 of the 20 bytes before
+    4       4      body length
+    8       4      payload length
+    12      8      correlation ID: a reply repeats its request's; 0 marks an unsolicited message
+    20      4      low half of the XXH3-64 of the preceding 20 bytes
 
-Integers are little-endian. Sans-IO: the shell receives into space() and reports with received().
+Integers are little-endian. The reader is sans-I/O: the caller receives into space() and then calls received().
 """
 
 import struct
@@ -30,8 +30,8 @@ _BUFFER_BYTES: Final = 64 * KIB
 _CHECK_MASK: Final = 0xFFFFFFFF
 
 
-class Frame(msgspec.Struct, frozen=True, gc=False):  # one for each request, and in no cycle
-    """One received frame. The payload's buffer may be longer than `payload_length`: see FrameReader."""
+class Frame(msgspec.Struct, frozen=True, gc=False):  # one per request, and never part of a reference cycle
+    """A received frame. The payload buffer may be longer than `payload_length`: see `FrameReader`."""
 
     correlation: int
     body: bytes
@@ -40,20 +40,20 @@ class Frame(msgspec.Struct, frozen=True, gc=False):  # one for each request, and
 
 
 def encode_header(correlation: int, body_length: int, payload_length: int) -> bytes:
-    """The header of a frame whose body and payload follow it."""
+    """Encode a frame header. The body and payload follow it on the wire."""
     fields = _FIELDS.pack(_MAGIC, body_length, payload_length, correlation)
     return fields + xxhash.xxh3_64_digest(fields)[:3:-1]  # the digest is big-endian: its low half, reversed
 
 
 def decode_header(raw: bytes | bytearray | memoryview, body_max: int, payload_max: int) -> tuple[int, int, int]:
-    """Correlation, length of the body, length of the payload.
+    """Decode a frame header into (correlation ID, body length, payload length).
 
     Raises:
-        BadRequest: it is no header of ours, or a length is over its limit.
+        BadRequest: the header is invalid, or a length exceeds its limit.
     """
     magic, body_length, payload_length, correlation, check = _HEADER.unpack_from(raw)
     if magic != _MAGIC or xxhash.xxh3_64_intdigest(raw[:_FIELD_BYTES]) & _CHECK_MASK != check:
-        raise BadRequest("not a frame: the header's magic or checksum is wrong")
+        raise BadRequest("invalid frame: wrong magic or checksum in the header")
     if body_length > body_max or payload_length > payload_max:
         raise BadRequest(
             f"frame too large: body {body_length} of {body_max}, payload {payload_length} of {payload_max} bytes"
@@ -62,29 +62,29 @@ def decode_header(raw: bytes | bytearray | memoryview, body_max: int, payload_ma
 
 
 class FrameReader:
-    """Cut a stream into frames, in bounded memory: one buffer, and one frame in the making.
+    """An incremental frame parser with bounded memory: one buffer and at most one partial frame.
 
-    Large payloads are received straight into a buffer of their own, which has `slack` bytes of room at its end, of
-    any content: the erasure code pads a segment there instead of copying it.
+    Large payloads are received directly into their own buffer, which ends with `slack` extra bytes of arbitrary
+    content. Erasure coding pads a segment there instead of copying it.
     """
 
     def __init__(
         self, *, body_max: int = FRAME_BODY_BYTES_MAX, payload_max: int = FRAME_PAYLOAD_BYTES_MAX, slack: int = 0
     ) -> None:
         self._body_max = body_max
-        self.payload_max = payload_max  # may change: it holds for headers that are read from then on
+        self.payload_max = payload_max  # may be changed; applies to headers that are read afterward
         self._slack = slack
         self._buffer = bytearray(_BUFFER_BYTES)
         self._view = memoryview(self._buffer)
         self._start = 0
         self._end = 0
         self._header: tuple[int, int, int] | None = None
-        self._body: bytearray | None = None  # being filled, with the payload, when a frame exceeds the buffer
+        self._body: bytearray | None = None  # filled, along with the payload, when a frame exceeds the buffer
         self._payload: Writable = bytearray()
-        self._filled = 0  # of body and payload together
+        self._filled = 0  # bytes received of body and payload together
 
     def space(self) -> memoryview:
-        """Where the next bytes go; never empty."""
+        """Return the buffer to receive the next bytes into. It is never empty."""
         if self._body is not None and self._header is not None:
             _, body_length, payload_length = self._header
             if self._filled < body_length:
@@ -93,10 +93,10 @@ class FrameReader:
         return self._view[self._end :]
 
     def received(self, count: int) -> list[Frame]:
-        """Say that `count` bytes were put into space(); get the frames that are complete by it.
+        """Record that `count` bytes were written to space(), and return the frames that they complete.
 
         Raises:
-            BadRequest: the stream is not ours or a frame is over its limit; the connection must end.
+            BadRequest: the stream is invalid or a frame exceeds its limit. The caller must close the connection.
         """
         frames: list[Frame] = []
         if self._body is not None:
@@ -119,7 +119,7 @@ class FrameReader:
         self._header, self._body, self._payload, self._filled = None, None, bytearray(), 0
 
     def _take_small(self, frames: list[Frame]) -> bool:
-        """Take one frame out of the buffer; False when what is there is not a whole one."""
+        """Extract one frame from the buffer. Return False if it holds no complete frame."""
         have = self._end - self._start
         if self._header is None:
             if have < HEADER_BYTES:

@@ -1,9 +1,10 @@
-"""The token that an operator carries to a new node, or to another region: whom it may join, how it knows it, and where.
+"""Join tokens, which tell a new node or region which cluster to join, where it is, and how to verify it.
 
-    "dwj1." (of a node) or "dwr1." (of a region) and base32 (no padding, lower case) of msgpack [volume, fingerprint,
-    secret, addresses] and 4 bytes: the low half of the XXH3-64 of the bytes before, little-endian
+A token is the prefix "dwj1." (node) or "dwr1." (region) followed by unpadded, lower-case base32. The encoded bytes are
+the msgpack array [volume, fingerprint, secret, addresses] and a 4-byte checksum: the low half of the array's XXH3-64,
+little-endian.
 
-The cluster keeps only a hash of the secret: who reads its state cannot join.
+The cluster stores only a hash of the secret, so reading its state is not enough to join.
 """
 
 import base64
@@ -21,28 +22,28 @@ from dwd.model.ids import VolumeId
 
 SECRET_BYTES: Final = 32
 _CHECK_BYTES: Final = 4
-_CHARACTERS_MAX: Final = 8192  # refuse; room for the addresses of 64 nodes
+_CHARACTERS_MAX: Final = 8192  # longer tokens are rejected; enough for the addresses of 64 nodes
 _VOLUME_BYTES, _FINGERPRINT_BYTES = 16, 32
 
 
 class TokenKind(StrEnum):
-    """Whom a token lets in; it begins with this."""
+    """What a token admits: a node or a region. The value is the token's prefix."""
 
     NODE = "dwj1."
     REGION = "dwr1."
 
 
 _OTHER: Final = {
-    TokenKind.NODE: "this is the token of a region: a node joins with one of `dwd token create`",
-    TokenKind.REGION: "this is the token of a node: a region joins with one of `dwd region token create`",
+    TokenKind.NODE: "this is a region token; a node needs a token from `dwd token create`",
+    TokenKind.REGION: "this is a node token; a region needs a token from `dwd region token create`",
 }
 
 
 class JoinToken(msgspec.Struct, frozen=True, array_like=True):
-    """What a token says."""
+    """The contents of a join token."""
 
     volume: VolumeId
-    fingerprint: bytes  # SHA-256 of the DER of the cluster's own authority
+    fingerprint: bytes  # SHA-256 of the cluster's CA certificate (DER)
     secret: bytes
     addresses: tuple[str, ...]
 
@@ -51,12 +52,12 @@ _decoder = msgspec.msgpack.Decoder(JoinToken)
 
 
 def token_hash(secret: bytes, kind: TokenKind = TokenKind.NODE) -> bytes:
-    """What the cluster keeps of a secret; that of a region never lets a node in, nor the other way round."""
+    """Return the hash that the cluster stores for a secret. It differs between node and region tokens."""
     return blake3.blake3(secret if kind is TokenKind.NODE else kind.encode() + secret).digest()
 
 
 def encode_token(token: JoinToken, kind: TokenKind = TokenKind.NODE) -> str:
-    """The text that is carried."""
+    """Encode a token as text."""
     raw = msgspec.msgpack.encode(token)
     return kind + base64.b32encode(raw + _check(raw)).decode().rstrip("=").lower()
 
@@ -66,30 +67,30 @@ def _check(raw: bytes) -> bytes:
 
 
 def decode_token(text: str, kind: TokenKind = TokenKind.NODE) -> JoinToken:
-    """Read it back; case, and white space around it, do not matter.
+    """Decode a token, ignoring case and surrounding whitespace.
 
     Raises:
-        BadToken: it is none, or a part of it is missing or mistyped.
+        BadToken: the text is not a token of this kind, or is truncated or mistyped.
     """
     word = text.strip()
     prefix = word[: len(kind)].lower()
     if prefix != kind and prefix in set(TokenKind):
         raise BadToken(_OTHER[kind])
     if prefix != kind or len(word) > _CHARACTERS_MAX:
-        raise BadToken(f"this is no join token: one begins with {kind.value}")
+        raise BadToken(f"not a join token: it must begin with {kind.value}")
     body = word[len(kind) :].upper()
     try:
         raw = base64.b32decode(body + "=" * (-len(body) % 8))
     except (binascii.Error, ValueError) as error:
-        raise BadToken("the join token is mistyped: it has a character that none has, or is cut") from error
+        raise BadToken("the join token is mistyped or truncated: it has an invalid character or length") from error
     raw, check = raw[:-_CHECK_BYTES], raw[-_CHECK_BYTES:]
     if check != _check(raw):
-        raise BadToken("the join token is mistyped or cut: its check does not fit")
+        raise BadToken("the join token is mistyped or truncated: its checksum does not match")
     try:
         token = _decoder.decode(raw)
     except UNDECODABLE as error:
         raise BadToken(f"the join token cannot be read: {error}") from error
     lengths = (len(token.volume), len(token.fingerprint), len(token.secret))
     if lengths != (_VOLUME_BYTES, _FINGERPRINT_BYTES, SECRET_BYTES) or not token.addresses:
-        raise BadToken("the join token lacks something: make a new one")
+        raise BadToken("the join token is incomplete; create a new one")
     return token

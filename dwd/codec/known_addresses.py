@@ -1,6 +1,6 @@
-"""What a node last knew of the other members' addresses, so that it can start alone: DATA/cluster/addresses.
+"""DATA/cluster/addresses: the last known member addresses, which let a node start on its own.
 
-A sealed value (dwd.codec.sealed_value) with the magic "dwfs-adr".
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-adr".
 """
 
 from typing import Final
@@ -15,7 +15,7 @@ _VERSION: Final = 1
 
 
 class KnownAddresses(msgspec.Struct, frozen=True, array_like=True):
-    """Members, this node too, by id; HOST:PORT each."""
+    """The HOST:PORT address of each member, including this node, ordered by node ID."""
 
     addresses: tuple[tuple[NodeId, str], ...]
 
@@ -24,15 +24,15 @@ _decoder = msgspec.msgpack.Decoder(KnownAddresses)
 
 
 def encode_addresses(known: KnownAddresses) -> bytes:
-    """The content of the file."""
+    """Encode the addresses file."""
     return seal_value(_MAGIC, _VERSION, known)
 
 
 def decode_addresses(raw: bytes) -> KnownAddresses:
-    """Read the file's content.
+    """Decode the addresses file.
 
     Raises:
-        CorruptIdentity: it is damaged or no such file.
-        FormatTooNew: a newer version wrote it.
+        CorruptIdentity: the data is damaged or is not an addresses file.
+        FormatTooNew: it was written by a newer version.
     """
     return unseal_value(raw, _MAGIC, _VERSION, _decoder)

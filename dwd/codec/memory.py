@@ -1,7 +1,7 @@
-"""Memory for bytes on their way, used again: new memory costs the kernel more than what is done in it.
+"""Buffer pools and allocator tuning for data in transit.
 
-Every page of it is cleared at the first touch. Where a megabyte was allocated and freed for each piece of a stream,
-that was most of what the piece cost (docs/PERFORMANCE.md).
+Fresh memory costs the kernel more than the work that is done in it, because every page is zeroed on first touch.
+Allocating and freeing a megabyte for each chunk of a stream would account for most of the chunk's cost.
 """
 
 import ctypes
@@ -15,30 +15,30 @@ from typing import Final, TypeAlias
 from dwd.model.limits import FLIGHTS_MAX
 from dwd.model.units import MIB
 
-Buffer: TypeAlias = bytes | bytearray | memoryview  # bytes that are not copied for being handed on; nobody changes them
+Buffer: TypeAlias = bytes | bytearray | memoryview  # passed on without copying; must not be modified
 Writable: TypeAlias = bytearray | memoryview
 
-_KEPT_MAX: Final = 2  # of one pool: what a burst once needed is not kept for ever
-_STAGED_MAX: Final = 24  # as many shards are written at a time
-_POOL_BYTES: Final = 48 * MIB  # a piece is not kept if as many of its length as are kept would be so much
-_HUGE_BYTES: Final = 2 * MIB  # of a huge page
+_KEPT_MAX: Final = 2  # buffers per pool, so that memory from a burst is not held forever
+_STAGED_MAX: Final = 24  # the number of shards written concurrently
+_POOL_BYTES: Final = 48 * MIB  # a buffer is not pooled if its length times the number of pooled buffers reaches this
+_HUGE_BYTES: Final = 2 * MIB  # the size of a huge page
 
-GIVE_BACK_S: Final = 60.0  # how long a process keeps what it freed and has no use for
-_FREED_BYTES_MAX: Final = 32 * MIB  # kept by the process when they are freed, for each of the allocator's arenas
-_ARENAS_MAX: Final = 2  # glibc would have eight for each processor, each with its freed bytes; the GIL leaves them idle
-_MAPPED_BYTES_MIN: Final = 16 * MIB  # of one piece: longer ones are given back to the kernel at once
-_M_TRIM_THRESHOLD: Final = -1  # of mallopt(3)
+GIVE_BACK_S: Final = 60.0  # how long a process holds on to freed memory that it does not need
+_FREED_BYTES_MAX: Final = 32 * MIB  # freed memory that the process retains per allocator arena
+_ARENAS_MAX: Final = 2  # glibc defaults to eight per CPU, each retaining freed memory; the GIL leaves them idle
+_MAPPED_BYTES_MIN: Final = 16 * MIB  # larger allocations are returned to the kernel as soon as they are freed
+_M_TRIM_THRESHOLD: Final = -1  # see mallopt(3)
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 
-# bytearray(length) clears what is about to be filled; the C API's, given no bytes to copy, does not.
+# bytearray(length) zeroes memory that is about to be overwritten; the C API, given no source, does not.
 _new_bytearray: Final[Callable[[None, int], bytearray]] = ctypes.PYFUNCTYPE(
     ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t
 )(("PyByteArray_FromStringAndSize", ctypes.pythonapi))
 
 
 def keep_freed_memory() -> bool:
-    """Let this process keep what it frees, within bounds, for its next pieces; False: this is no GNU C library."""
+    """Tune the allocator to retain a bounded amount of freed memory. Return False if libc is not glibc."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is None:
         return False
@@ -51,10 +51,10 @@ def keep_freed_memory() -> bool:
 
 
 def give_back_freed_memory() -> None:
-    """Give all that was freed to the kernel, some milliseconds long: what is needed soon costs its page faults again.
+    """Return all freed memory to the kernel. This takes a few milliseconds, and reuse then page-faults.
 
-    A burst leaves 10 to 60 MiB in each process, mostly between pieces that live, where no bound of the allocator's is
-    looked at.
+    A burst leaves 10 to 60 MiB in each process, mostly between live allocations, where the allocator's trim threshold
+    does not apply.
     """
     for pool in (STAGED, RECEIVED, PARITY, REBUILT):
         pool.clear()
@@ -64,36 +64,36 @@ def give_back_freed_memory() -> None:
 
 
 def uncleared(length: int) -> bytearray:
-    """So many bytes of any content, for who fills them all."""
+    """Allocate an uninitialized buffer. The caller must fill all of it."""
     return _new_bytearray(None, length)
 
 
 def joined(pieces: Iterable[Buffer]) -> Buffer:
-    """All of them in one; what is one piece already is not copied."""
+    """Concatenate buffers, without copying if only one is non-empty."""
     found = [piece for piece in pieces if piece]
     return found[0] if len(found) == 1 else b"".join(found)
 
 
 def held_by(piece: Buffer) -> int:
-    """How many bytes stay in memory for as long as a piece does: it may be a view of more."""
+    """Return the number of bytes that a buffer keeps alive; it may be a view of a larger one."""
     return memoryview(memoryview(piece).obj).nbytes
 
 
 class Scratches:
-    """A pool of memory that begins at a page, which is what disks ask for.
+    """A pool of page-aligned buffers, as direct I/O requires.
 
-    Any thread may take and give back; a thread that was left behind keeps what it has until it ends.
+    It is thread-safe. An abandoned thread keeps its buffers until it exits.
     """
 
     def __init__(self, kept_max: int = _KEPT_MAX) -> None:
         self._free: deque[memoryview] = deque(maxlen=kept_max)
 
     def __len__(self) -> int:
-        """How many are kept."""
+        """Return the number of pooled buffers."""
         return len(self._free)
 
     def take(self, length: int) -> memoryview:
-        """At least so many bytes, of any content."""
+        """Return an uninitialized buffer of at least `length` bytes."""
         try:
             scratch = self._free.pop()
         except IndexError:
@@ -101,43 +101,43 @@ class Scratches:
         return scratch if len(scratch) >= length else _new(length)
 
     def give_back(self, scratch: memoryview) -> None:
-        """It is not used any more."""
+        """Return a buffer that is no longer in use to the pool."""
         if len(scratch) * len(self._free) < _POOL_BYTES:
             self._free.append(scratch)
 
     def lend(self, length: int) -> memoryview:
-        """So many bytes, of any content, to be handed on: they come back when the last view of them is gone."""
+        """Return `length` uninitialized bytes that go back to the pool when their last view is released."""
         scratch = self.take(length)
         owner = (ctypes.c_char * len(scratch)).from_buffer(scratch)
         weakref.finalize(owner, self.give_back, scratch)
         return memoryview(owner).cast("B")[:length]
 
     def allocate(self, length: int) -> Writable:
-        """So many bytes, of any content: lent, unless they are too few to keep a piece of the pool for."""
+        """Return `length` uninitialized bytes, from the pool unless the size is too small to be worth it."""
         return self.lend(length) if length >= _HUGE_BYTES else uncleared(length)
 
     def clear(self) -> None:
-        """Keep none of those that are kept now."""
+        """Release all pooled buffers."""
         self._free.clear()
 
 
-STAGED: Final = Scratches(_STAGED_MAX)  # what all bricks of a process write from and read into
-RECEIVED: Final = Scratches(FLIGHTS_MAX)  # segments as they come from a mount: the disks take them from there
+STAGED: Final = Scratches(_STAGED_MAX)  # direct I/O buffers shared by all bricks of a process
+RECEIVED: Final = Scratches(FLIGHTS_MAX)  # segments received from a mount, written to disk directly from here
 PARITY: Final = Scratches(FLIGHTS_MAX)
-REBUILT: Final = Scratches(FLIGHTS_MAX)  # each holds the shards that others are computed from, and those
+REBUILT: Final = Scratches(FLIGHTS_MAX)  # each holds the source shards of a reconstruction and its results
 
 
 def _new(length: int) -> memoryview:
-    """In huge pages, as far as they would be half full.
+    """Map a new buffer, using huge pages where they would be at least half full.
 
-    A disk takes only so many pieces of memory in one request, and a virtual one pays for each (ADR 7).
+    A disk accepts a limited number of memory segments per request, and a virtual disk has a cost for each (ADR 7).
     """
     huge = (length + _HUGE_BYTES // 2) // _HUGE_BYTES * _HUGE_BYTES
     if not huge:
         return memoryview(mmap.mmap(-1, max(1, length), mmap.MAP_PRIVATE))
     length = max(length, huge)
-    mapped = mmap.mmap(-1, length + _HUGE_BYTES, mmap.MAP_PRIVATE)  # what is never touched takes no memory
+    mapped = mmap.mmap(-1, length + _HUGE_BYTES, mmap.MAP_PRIVATE)  # untouched pages use no memory
     start = -ctypes.addressof(ctypes.c_char.from_buffer(mapped)) % _HUGE_BYTES
-    with suppress(OSError):  # a kernel without them
+    with suppress(OSError):  # the kernel may not support huge pages
         mapped.madvise(mmap.MADV_HUGEPAGE, start, huge)
     return memoryview(mapped)[start : start + length]

@@ -1,7 +1,7 @@
-"""Which copies of the metadata count: the file `mirrors` in the data folder and on every brick.
+"""The `mirrors` file in the data directory and on every brick: the current set of metadata mirrors.
 
-A sealed value (dwd.codec.sealed_value) with the magic "dwfs-set". Each change has a higher generation, and is durable
-before anything is promised that only the copies of the new generation hold.
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-set". Each change increases the generation, and
+is durable before anything is acknowledged that only the new generation's copies hold.
 """
 
 from typing import Final
@@ -17,11 +17,11 @@ _MAGIC: Final = b"dwfs-set"
 
 
 class MirrorSet(msgspec.Struct, frozen=True, array_like=True):
-    """The data folder's own copy always counts, beside these."""
+    """The bricks that hold current mirrors. The data directory's own copy is always included implicitly."""
 
-    generation: int  # 1 of the first
+    generation: int  # starts at 1
     bricks: tuple[BrickId, ...]  # in ascending order
-    wanted: int | None  # so many mirrors were asked for; None: as many as the strongest policy bears losses, and one
+    wanted: int | None  # the requested mirror count; None: one more than the losses that the strongest policy tolerates
     identity: VolumeIdentity
 
 
@@ -29,15 +29,15 @@ _decoder = msgspec.msgpack.Decoder(MirrorSet)
 
 
 def encode_mirror_set(mirrors: MirrorSet) -> bytes:
-    """The content of the file."""
+    """Encode the mirrors file."""
     return seal_value(_MAGIC, VERSION, mirrors)
 
 
 def decode_mirror_set(raw: bytes) -> MirrorSet:
-    """Read the file's content.
+    """Decode the mirrors file.
 
     Raises:
-        CorruptIdentity: it is damaged or no such file.
-        FormatTooNew: a newer version wrote it.
+        CorruptIdentity: the data is damaged or is not a mirrors file.
+        FormatTooNew: it was written by a newer version.
     """
     return unseal_value(raw, _MAGIC, VERSION, _decoder)

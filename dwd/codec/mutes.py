@@ -1,6 +1,6 @@
-"""Which findings do not count on a node for a while: DATA/mutes.
+"""DATA/mutes: the health findings that are temporarily muted on a node.
 
-A sealed value (dwd.codec.sealed_value) with the magic "dwfs-mut".
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-mut".
 """
 
 from typing import Final
@@ -14,15 +14,15 @@ _VERSION: Final = 1
 
 
 class Mute(msgspec.Struct, frozen=True, array_like=True):
-    """One code. It counts again when its time is over, or when it stands for more things than it did."""
+    """A muted health code. The mute ends when it expires or when the finding affects more than `count` items."""
 
     code: str
-    until_ns: int  # since 1970
+    until_ns: int  # since the Unix epoch
     count: int
 
 
 class Mutes(msgspec.Struct, frozen=True, array_like=True):
-    """All of them."""
+    """All mutes of a node."""
 
     mutes: tuple[Mute, ...] = ()
 
@@ -31,15 +31,15 @@ _decoder = msgspec.msgpack.Decoder(Mutes)
 
 
 def encode_mutes(mutes: Mutes) -> bytes:
-    """The content of the file."""
+    """Encode the mutes file."""
     return seal_value(_MAGIC, _VERSION, mutes)
 
 
 def decode_mutes(raw: bytes) -> Mutes:
-    """Read the file's content.
+    """Decode the mutes file.
 
     Raises:
-        CorruptIdentity: it is damaged or no such file.
-        FormatTooNew: a newer version wrote it.
+        CorruptIdentity: the data is damaged or is not a mutes file.
+        FormatTooNew: it was written by a newer version.
     """
     return unseal_value(raw, _MAGIC, _VERSION, _decoder)

@@ -1,6 +1,6 @@
-"""What a node of a cluster was called and told when it was made: DATA/cluster/node.
+"""DATA/cluster/node: the name and settings that a cluster node was created with.
 
-A sealed value (dwd.codec.sealed_value) with the magic "dwfs-nod".
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-nod".
 """
 
 from typing import Final
@@ -15,11 +15,11 @@ _VERSION: Final = 1
 
 
 class NodeSettings(msgspec.Struct, frozen=True, array_like=True):
-    """What `dwd init`, `dwd join` or the first `dwd token create` was given."""
+    """The settings given to `dwd init`, `dwd join` or the first `dwd token create`."""
 
     name: str
-    listen: str  # where it waits for connections
-    address: str  # where the others find it
+    listen: str  # the address to listen on
+    address: str  # the address advertised to other nodes
     region: str
     zone: str
     rack: str
@@ -27,7 +27,7 @@ class NodeSettings(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def labels(self) -> Labels:
-        """Where it stands."""
+        """The node's failure domain labels."""
         return Labels(self.region, self.zone, self.rack)
 
 
@@ -35,15 +35,15 @@ _decoder = msgspec.msgpack.Decoder(NodeSettings)
 
 
 def encode_settings(settings: NodeSettings) -> bytes:
-    """The content of the file."""
+    """Encode the settings file."""
     return seal_value(_MAGIC, _VERSION, settings)
 
 
 def decode_settings(raw: bytes) -> NodeSettings:
-    """Read the file's content.
+    """Decode the settings file.
 
     Raises:
-        CorruptIdentity: it is damaged or no such file.
-        FormatTooNew: a newer version wrote it.
+        CorruptIdentity: the data is damaged or is not a settings file.
+        FormatTooNew: it was written by a newer version.
     """
     return unseal_value(raw, _MAGIC, _VERSION, _decoder)

@@ -1,7 +1,7 @@
-"""Bytes made smaller for a slow link, where that pays: one zstd frame, which says how long its content is.
+"""Compression for slow links: a single zstd frame that declares its content size.
 
-Rules: a sample decides, so what cannot be made smaller costs next to nothing. What somebody else has packed gets as
-much room as was expected and no more, whatever it says of itself.
+A sample decides whether to compress, so incompressible data costs almost nothing. Decompression never allocates more
+than the caller's limit, whatever size the frame declares.
 """
 
 from typing import Final
@@ -12,22 +12,25 @@ from dwd.codec.memory import Buffer
 from dwd.model.errors import BadRequest
 from dwd.model.units import KIB
 
-PACK_BYTES_MIN: Final = 512  # less is sent as it is: nothing would be gained
+PACK_BYTES_MIN: Final = 512  # shorter data is sent uncompressed: there is nothing to gain
 _LEVEL: Final = 1  # 270 MB/s of source code on one core; level 3 saves a twelfth more, and takes three times as long
 _SAMPLES: Final = 8
 _SAMPLE_BYTES: Final = 4 * KIB
-_PAYS: Final = 0.9  # of its length, at most
+_PAYS: Final = 0.9  # the largest compressed-to-original size ratio that is worth using
 
 
 def pack(raw: Buffer) -> bytes | None:
-    """A zstd frame of these bytes; None: it would not be much shorter than they are."""
+    """Compress data into a zstd frame, or return None if that would save too little."""
     if len(raw) < PACK_BYTES_MIN or not is_promising(raw):
         return None
     return _packed(raw)
 
 
 def is_promising(raw: Buffer) -> bool:
-    """By pieces from all over it, where there is enough to take some from: in a bounded time, however long it is."""
+    """Estimate, in bounded time, whether data is compressible, from evenly spaced samples.
+
+    Data that is too short to sample is assumed to be compressible.
+    """
     if len(raw) <= 2 * _SAMPLES * _SAMPLE_BYTES:
         return True
     step, view = len(raw) // _SAMPLES, memoryview(raw)
@@ -40,15 +43,15 @@ def _packed(raw: Buffer) -> bytes | None:
 
 
 def unpack(packed: bytes, bytes_max: int) -> bytes:
-    """What pack() was given.
+    """Decompress the output of pack().
 
     Raises:
-        BadRequest: it is no such frame, or would come to more bytes than that.
+        BadRequest: the frame is invalid, or its content exceeds `bytes_max`.
     """
     try:
-        length = zstandard.frame_content_size(packed)  # decompress() would make as much room as is written there
+        length = zstandard.frame_content_size(packed)  # decompress() would allocate whatever size is declared
         if not 0 <= length <= bytes_max:
-            raise BadRequest(f"packed bytes would come to {length} bytes; {bytes_max} are the most that may come")
+            raise BadRequest(f"compressed data declares a size of {length} bytes; the limit is {bytes_max}")
         return zstandard.ZstdDecompressor().decompress(packed, allow_extra_data=False)
     except zstandard.ZstdError as error:
-        raise BadRequest(f"not bytes that were packed: {error}") from error
+        raise BadRequest(f"invalid compressed data: {error}") from error

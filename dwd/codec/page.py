@@ -1,7 +1,7 @@
-"""A sealed page: 4096 bytes that begin with magic, version and flags, and end with an xxh3 of the rest.
+"""Sealed pages: 4096 bytes that start with a magic, version and flags, and end with an xxh3 checksum.
 
-Those three places are the same in every version, so that damage is told from a newer format: a page whose
-checksum is wrong is damaged whatever its version says.
+These fields have the same positions in every version, so corruption can be distinguished from a newer format: a page
+with a wrong checksum is damaged, whatever its version field says.
 """
 
 import struct
@@ -23,18 +23,18 @@ BODY_BYTES: Final = _SEAL_OFFSET - _PRELUDE.size
 
 
 def seal(magic: bytes, version: int, body: bytes) -> bytes:
-    """The page around a body, which is padded with zeros."""
+    """Build a page around a body, which is padded with zeros."""
     invariant(len(body) <= BODY_BYTES, "F1", f"a body of {len(body)} bytes does not fit in a page")
     page = (_PRELUDE.pack(magic, version, 0) + body).ljust(_SEAL_OFFSET, b"\0")
     return page + _SEAL.pack(xxhash.xxh3_64_intdigest(page))
 
 
 def unseal(page: bytes, magic: bytes, version: int, damaged: type[Fault]) -> bytes:
-    """The body of a page that is whole and of this version.
+    """Verify a page and return its body.
 
     Raises:
-        FormatTooNew: a newer version wrote it.
-        damaged: anything else is wrong.
+        FormatTooNew: the page was written by a newer version.
+        damaged: the page is invalid in any other way.
     """
     if len(page) != PAGE_BYTES:
         raise damaged(f"the page has {len(page)} bytes instead of {PAGE_BYTES}")
@@ -45,7 +45,10 @@ def unseal(page: bytes, magic: bytes, version: int, damaged: type[Fault]) -> byt
     if found_magic != magic:
         raise damaged(f"the page begins with {found_magic!r} instead of {magic!r}")
     if found_version > version or flags:
-        raise FormatTooNew(f"format version {found_version}, flags {flags:#x}; this program reads up to {version}, 0x0")
+        raise FormatTooNew(
+            f"format version {found_version}, flags {flags:#x}; this program supports up to version {version}, flags "
+            "0x0"
+        )
     if found_version < 1:
-        raise damaged(f"format version {found_version} never existed")
+        raise damaged(f"invalid format version {found_version}")
     return page[_PRELUDE.size : _SEAL_OFFSET]

@@ -1,6 +1,6 @@
-"""How far a replica has gone, in a second place beside its log: DATA/reach (dwd.raft.recovering).
+"""DATA/reach: a replica's high-water marks, stored separately from its log (dwd.raft.recovering).
 
-A sealed value (dwd.codec.sealed_value) with the magic "dwfs-rch".
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-rch".
 """
 
 from typing import Final
@@ -15,26 +15,26 @@ _VERSION: Final = 1
 
 
 class Reach(msgspec.Struct, frozen=True, array_like=True):
-    """Of a node that is the only one, and said nothing to anybody: all of it is 0."""
+    """High-water marks of a node's term and log. All are 0 on a standalone node that never had peers."""
 
-    bound: Term = Term(0)  # in no later term has it said anything
-    file: int = 0  # of its log, the last
-    length: int = 0  # of that file in bytes, at least: what was acknowledged lies before
+    bound: Term = Term(0)  # the node has sent no message in any later term
+    file: int = 0  # the number of the last WAL file
+    length: int = 0  # that file's minimum length in bytes; all acknowledged records lie before it
 
 
 _decoder = msgspec.msgpack.Decoder(Reach)
 
 
 def encode_reach(reach: Reach) -> bytes:
-    """The content of the file."""
+    """Encode the high-water mark file."""
     return seal_value(_MAGIC, _VERSION, reach)
 
 
 def decode_reach(raw: bytes) -> Reach:
-    """Read the file's content.
+    """Decode the high-water mark file.
 
     Raises:
-        CorruptIdentity: it is damaged or no such file.
-        FormatTooNew: a newer version wrote it.
+        CorruptIdentity: the data is damaged or is not a high-water mark file.
+        FormatTooNew: it was written by a newer version.
     """
     return unseal_value(raw, _MAGIC, _VERSION, _decoder)

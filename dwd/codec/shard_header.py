@@ -1,8 +1,8 @@
-"""The page in front of each shard's body: which shard it is, how to decode it, and its block checksums.
+"""The shard header page: the shard's identity, coding parameters and block checksums.
 
-Layout of version 1, inside a sealed page (page.py): fields, transform, padding, then a table of 256 block
-checksums that ends the page. The transform says how the segment was compressed and encrypted before it was
-encoded (D1); version 1 writes zeros there, and a reader that meets anything else refuses.
+Version 1 is a sealed page (dwd.codec.page) that holds the fields, the transform, padding, and finally a table of 256
+block checksums. The transform describes how the segment was compressed and encrypted before erasure coding. Version 1
+writes zeros there, and its reader rejects anything else.
 """
 
 import struct
@@ -35,7 +35,7 @@ invariant(_FIELDS.size + _TRANSFORM.size <= _TABLE_OFFSET, "F2", "fields and tab
 
 @attrs.frozen
 class ShardHeader:
-    """What a shard says of itself."""
+    """The decoded header of a shard."""
 
     volume: VolumeId
     segment: SegmentId
@@ -43,16 +43,16 @@ class ShardHeader:
     protection: Protection
     segment_length: int
     digest: bytes  # blake3 of the segment: the same in all of its shards
-    checksums: tuple[int, ...]  # of the body's blocks
+    checksums: tuple[int, ...]  # one per block of the body
 
     @property
     def shard_length(self) -> int:
-        """Bytes of the body."""
+        """The length of the body in bytes."""
         return self.protection.shard_length(self.segment_length)
 
 
 def encode_shard_header(header: ShardHeader) -> bytes:
-    """The page."""
+    """Encode a shard header page."""
     invariant(len(header.checksums) == block_count(header.shard_length), "F4", len(header.checksums))
     fields = _FIELDS.pack(
         header.volume,
@@ -71,21 +71,21 @@ def encode_shard_header(header: ShardHeader) -> bytes:
 
 
 def decode_shard_header(page: bytes) -> ShardHeader:
-    """Parse and verify.
+    """Decode and verify a shard header page.
 
     Raises:
-        CorruptShard: the page is damaged, or its fields contradict each other.
-        FormatTooNew: it uses what this version does not know.
+        CorruptShard: the page is damaged, or its fields are inconsistent.
+        FormatTooNew: it uses features that this version does not support.
     """
     body = unseal(page, _MAGIC, _VERSION, CorruptShard)
     volume, segment, index, k, m, length, _, shard_length, block, digest = _FIELDS.unpack_from(body)
     protection = Protection(k, m)
     if not (k >= 1 and index < protection.width <= SHARDS_MAX):
-        raise CorruptShard(f"the header says shard {index} of {k}+{m}")
+        raise CorruptShard(f"invalid header: shard {index} of {k}+{m}")
     if not (length <= SEGMENT_BYTES_MAX and shard_length == protection.shard_length(length)):
-        raise CorruptShard(f"the header says shards of {shard_length} bytes for a segment of {length} in {k}+{m}")
+        raise CorruptShard(f"invalid header: shards of {shard_length} bytes for a segment of {length} bytes in {k}+{m}")
     if block != block_bytes(shard_length):
-        raise FormatTooNew(f"the shard has blocks of {block} bytes; this program reads {block_bytes(shard_length)}")
+        raise FormatTooNew(f"the shard has blocks of {block} bytes; this program expects {block_bytes(shard_length)}")
     header = ShardHeader(
         volume=VolumeId(volume),
         segment=SegmentId(segment),
@@ -96,5 +96,5 @@ def decode_shard_header(page: bytes) -> ShardHeader:
         checksums=struct.unpack_from(f"<{block_count(shard_length)}Q", body, _TABLE_OFFSET),
     )
     if encode_shard_header(header) != page:
-        raise FormatTooNew("the shard is compressed, encrypted, or has fields that this program does not know")
+        raise FormatTooNew("the shard is compressed, encrypted, or has fields that this program does not support")
     return header

@@ -1,4 +1,4 @@
-"""The page beside a snapshot of the state store: whose it is, what it holds, and what its bytes must be."""
+"""The page stored next to a state store snapshot: its volume, applied index, length and digest."""
 
 import struct
 from typing import Final
@@ -16,7 +16,7 @@ _FIELDS: Final = struct.Struct("<16sQQ32s")  # volume, applied index, bytes, BLA
 
 @attrs.frozen
 class SnapshotSeal:
-    """What a snapshot must be."""
+    """The expected identity and content of a snapshot."""
 
     volume: VolumeId
     applied: LogIndex
@@ -25,16 +25,16 @@ class SnapshotSeal:
 
 
 def encode_snapshot_seal(sealed: SnapshotSeal) -> bytes:
-    """The page."""
+    """Encode a snapshot seal page."""
     return seal(_MAGIC, _VERSION, _FIELDS.pack(sealed.volume, sealed.applied, sealed.length, sealed.digest))
 
 
 def decode_snapshot_seal(page: bytes) -> SnapshotSeal:
-    """Parse and verify.
+    """Decode and verify a snapshot seal page.
 
     Raises:
         CorruptStore: the page is damaged.
-        FormatTooNew: a newer version wrote it.
+        FormatTooNew: it was written by a newer version.
     """
     volume, applied, length, digest = _FIELDS.unpack_from(unseal(page, _MAGIC, _VERSION, CorruptStore))
     return SnapshotSeal(VolumeId(volume), LogIndex(applied), length, digest)

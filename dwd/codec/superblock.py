@@ -1,4 +1,4 @@
-"""The page that says which brick this is. A brick keeps two copies; either suffices."""
+"""The superblock page, which identifies a brick. A brick keeps two copies, and either is sufficient."""
 
 import struct
 from typing import Final
@@ -20,16 +20,16 @@ class Superblock:
 
     volume: VolumeId
     brick: BrickId
-    uuid: bytes  # 16 random bytes: tells two folders apart that were given one brick's number
+    uuid: bytes  # 16 random bytes that distinguish two directories with the same brick ID
     created_ns: int
 
     def __str__(self) -> str:
-        """How messages name it."""
+        """Describe the brick for messages."""
         return f"brick {self.brick} of volume {self.volume.hex()}"
 
 
 def encode_superblock(superblock: Superblock) -> bytes:
-    """The page."""
+    """Encode a superblock page."""
     return seal(
         _MAGIC,
         _VERSION,
@@ -38,14 +38,14 @@ def encode_superblock(superblock: Superblock) -> bytes:
 
 
 def decode_superblock(page: bytes) -> Superblock:
-    """Parse and verify.
+    """Decode and verify a superblock page.
 
     Raises:
         BrickFault: the page is damaged.
-        FormatTooNew: a newer version wrote it.
+        FormatTooNew: it was written by a newer version.
     """
     volume, brick, uuid, created_ns = _FIELDS.unpack_from(unseal(page, _MAGIC, _VERSION, BrickFault))
     superblock = Superblock(volume=VolumeId(volume), brick=BrickId(brick), uuid=uuid, created_ns=created_ns)
     if encode_superblock(superblock) != page:
-        raise FormatTooNew("the superblock has fields that this program does not know")
+        raise FormatTooNew("the superblock has fields that this program does not support")
     return superblock

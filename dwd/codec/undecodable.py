@@ -1,4 +1,4 @@
-"""What msgspec raises for bytes that are not what they should be. Not all of it is a MsgspecError."""
+"""The exceptions that msgspec raises for malformed input. Not all of them derive from MsgspecError."""
 
 from typing import Final
 

@@ -1,6 +1,6 @@
-"""Which volume a data folder holds, what it was made as, and where its bricks are: DATA/identity.
+"""DATA/identity: a data directory's volume, creation parameters and brick locations.
 
-A sealed value (dwd.codec.sealed_value) with the magic "dwfs-vol".
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-vol".
 """
 
 from typing import Final
@@ -17,49 +17,49 @@ _MAGIC: Final = b"dwfs-vol"
 
 
 class BrickPlace(msgspec.Struct, frozen=True, array_like=True):
-    """Where a brick is; a path that does not begin with a slash is below the data folder."""
+    """A brick's location. A relative path is relative to the data directory."""
 
     id: BrickId
     path: str
 
 
 class VolumeIdentity(msgspec.Struct, frozen=True, array_like=True):
-    """What a data folder is."""
+    """The identity of a data directory: its volume, node and bricks."""
 
     volume: VolumeId
     node: NodeId
-    created: int  # ns since 1970
+    created: int  # ns since the Unix epoch
     protection: Protection
     bricks: tuple[BrickPlace, ...]
-    made: bool  # False while the volume is in the making: opening it finishes that
+    made: bool  # False until creation is complete; opening the volume completes it
 
 
 _decoder = msgspec.msgpack.Decoder(VolumeIdentity)
 
 
 def written_path(path: str) -> str:
-    """A brick's path, as an identity can hold it.
+    """Check that a brick path can be stored in an identity, and return it.
 
     Raises:
-        BadConfig: it has bytes that are no UTF-8.
+        BadConfig: the path is not valid UTF-8.
     """
     try:
         path.encode()
     except UnicodeEncodeError:
-        raise BadConfig(f"the brick {path!r} has bytes in its path that are no UTF-8: name another folder") from None
+        raise BadConfig(f"the brick path {path!r} is not valid UTF-8; specify another directory") from None
     return path
 
 
 def encode_identity(identity: VolumeIdentity) -> bytes:
-    """The content of the file."""
+    """Encode the identity file."""
     return seal_value(_MAGIC, VERSION, identity)
 
 
 def decode_identity(raw: bytes) -> VolumeIdentity:
-    """Read the file's content.
+    """Decode the identity file.
 
     Raises:
-        CorruptIdentity: it is damaged or no such file.
-        FormatTooNew: a newer version wrote it.
+        CorruptIdentity: the data is damaged or is not an identity file.
+        FormatTooNew: it was written by a newer version.
     """
     return unseal_value(raw, _MAGIC, VERSION, _decoder)

@@ -1,10 +1,12 @@
-"""The bytes of a WAL file: a header page, then framed records.
+"""The WAL file format: a header page followed by framed records.
 
-Rules: a record belongs to exactly one file (its checksums are seeded with the file's number) and to one place in
-the order (its sequence number). A sync is followed by a new page, so zeros up to a page boundary are padding.
-A record says which records were durable before it was written: that, and what an interrupted write can leave
-behind, tell a torn tail (never acknowledged, may be cut) from damage (may have been acknowledged, never cut).
-It also says how many of its sectors are zeros by its payload: only one more than that is a sector that was lost.
+A record is bound to one file, because its checksums are seeded with the file number, and to one position, by its
+sequence number. Writing resumes on a new page after each sync, so zeros up to a page boundary are padding.
+
+Each record states which records were durable before it was written. Together with the patterns that an interrupted
+write can leave, this distinguishes a torn tail (never acknowledged, safe to truncate) from corruption (possibly
+acknowledged, never truncated). A record also states how many all-zero sectors its payload contains, so only additional
+zero sectors indicate a lost write.
 """
 
 from collections.abc import Iterable
@@ -20,13 +22,14 @@ from dwd.model.ids import VolumeId
 from dwd.model.limits import WAL_RECORD_BYTES_MAX
 from dwd.model.units import KIB, round_up
 
-PAGE_BYTES: Final = 4 * KIB  # what a device may rewrite as one; acknowledged pages are never written again
+PAGE_BYTES: Final = 4 * KIB  # the unit that a device may rewrite; acknowledged pages are never written again
 VERSION: Final = 1
 
 _ALIGNMENT: Final = 8
-_SECTOR_BYTES: Final = 512  # what a device writes whole or not at all
+_SECTOR_BYTES: Final = 512  # the unit that a device writes atomically
 _EMPTY_SECTOR: Final = bytes(_SECTOR_BYTES)
-_STRAY_BYTES_MAX: Final = 4  # not zero in the place of a header: rot where nothing was written; a header has more
+# up to this many non-zero bytes in a header's place are bit rot in unwritten space; a real header has more
+_STRAY_BYTES_MAX: Final = 4
 
 # magic, version, (zero), volume, file number, first sequence; then xxh3 of these
 _FILE_FIELDS: Final = Struct("<8sII16sQQ")
@@ -43,7 +46,7 @@ _PADDING: Final = tuple(b"\xa5" * (_ALIGNMENT - length % _ALIGNMENT) for length 
 
 @attrs.frozen
 class FileHeader:
-    """Whose log a file is part of, and where in it."""
+    """The header of a WAL file: its volume and its position in the log."""
 
     volume: VolumeId
     number: int  # 1-based, without gaps
@@ -51,22 +54,22 @@ class FileHeader:
 
 
 class Tail(Enum):
-    """What stands behind the last good record of a file."""
+    """The classification of the data after a file's last valid record."""
 
     CLEAN = "clean"  # zeros
-    TORN = "torn"  # the remains of writes that were never acknowledged, or rubbish where nothing was written
+    TORN = "torn"  # the remains of unacknowledged writes, or garbage in unwritten space
     DAMAGED = "damaged"  # a record that may have been acknowledged
 
 
 @attrs.frozen
 class Scan:
-    """What a WAL file holds."""
+    """The result of scanning a WAL file."""
 
     spans: tuple[tuple[int, int], ...]  # offset and length of each payload, in order of sequence
     next_sequence: int
-    end: int  # where the last good record ends
+    end: int  # the end offset of the last valid record
     tail: Tail
-    bad_offset: int  # where the record stands that could not be read; `end` if there is none
+    bad_offset: int  # the offset of the unreadable record; `end` if there is none
 
 
 @attrs.frozen
@@ -79,23 +82,25 @@ class _RecordHeader:
 
 
 def framed_length(payload_length: int) -> int:
-    """Bytes that a record takes: header, payload, and one to eight bytes that end it with a byte that is not zero."""
+    """Return a record's size on disk: header, payload, and one to eight non-zero padding bytes."""
     return RECORD_HEADER_BYTES + round_up(payload_length + 1, _ALIGNMENT)
 
 
 def encode_file_header(header: FileHeader) -> bytes:
-    """The first page of a file."""
+    """Encode the first page of a WAL file."""
     fields = _FILE_FIELDS.pack(_FILE_MAGIC, VERSION, 0, header.volume, header.number, header.first_sequence)
     return (fields + _DIGEST.pack(xxh3_64_intdigest(fields))).ljust(PAGE_BYTES, b"\0")
 
 
 def decode_file_header(data: bytes, volume: VolumeId, name: str) -> FileHeader:
-    """Read a file's first page; `name` is the file's, for messages.
+    """Decode the first page of a WAL file. `name` is the file's name, for error messages.
+
+    A file is given its name only after its header is durable, so the header cannot be torn.
 
     Raises:
-        CorruptWal: it is damaged. (A file gets its name after its header is durable: it cannot be torn.)
-        FormatTooNew: a newer version wrote it.
-        VolumeMismatch: it is another volume's.
+        CorruptWal: the header is damaged.
+        FormatTooNew: it was written by a newer version.
+        VolumeMismatch: the file belongs to another volume.
     """
     fields, stored = data[: _FILE_FIELDS.size], data[_FILE_FIELDS.size : _FILE_FIELDS.size + _DIGEST.size]
     if len(data) < PAGE_BYTES or _DIGEST.pack(xxh3_64_intdigest(fields)) != stored:
@@ -104,14 +109,17 @@ def decode_file_header(data: bytes, volume: VolumeId, name: str) -> FileHeader:
     if magic != _FILE_MAGIC:
         raise CorruptWal(f"{name}: byte 0: not a WAL file")
     if version > VERSION:
-        raise FormatTooNew(f"{name} has WAL format {version}, this dwd knows {VERSION}: run a newer dwd")
+        raise FormatTooNew(f"{name} has WAL format {version}, but this dwd supports up to {VERSION}; run a newer dwd")
     if owner != volume:
         raise VolumeMismatch(f"{name} belongs to volume {owner.hex()}, not to {volume.hex()}")
     return FileHeader(VolumeId(owner), number, first_sequence)
 
 
 def encode_record(payload: bytes, sequence: int, durable: int, number: int, at: int) -> bytes:
-    """Frame a payload as record `sequence` of file `number`, for byte `at`, when all up to `durable` are durable."""
+    """Frame a payload as record `sequence` of file `number`, to be written at offset `at`.
+
+    `durable` is the sequence number up to which all records are already durable.
+    """
     length = len(payload)
     digest = xxh3_64_intdigest(payload, number)
     empty = _empty_sectors(payload, at + RECORD_HEADER_BYTES) if _EMPTY_SECTOR in payload else 0
@@ -120,15 +128,16 @@ def encode_record(payload: bytes, sequence: int, durable: int, number: int, at: 
 
 
 def scan(data: bytes, first_sequence: int, number: int) -> Scan:
-    """Find the records of file `number`, of which `data` is the whole content, and judge what follows them."""
+    """Find the records in `data`, the entire content of file `number`, and classify what follows them."""
     return _scan_from(data, PAGE_BYTES, first_sequence, number)
 
 
 def overwritten_header(data: bytes, content: Scan, number: int) -> int | None:
-    """Where the header of a record behind the last good one was overwritten; None: nothing says that one was.
+    """Return the offset of an overwritten record header after the last valid record, or None.
 
-    Only for a log in which a sync follows each record. There the next one begins a page, and a write that was cut short
-    leaves its header there, or zeros. In another log any bytes may stand there: of a record whose beginning was lost.
+    This is valid only for a log that is synced after every record. There, the next record starts on a page boundary,
+    and an interrupted write leaves either its header or zeros at that position. In any other log, the position may hold
+    arbitrary bytes of a record whose beginning was lost.
     """
     at = round_up(content.end, PAGE_BYTES)
     there = data[at : at + RECORD_HEADER_BYTES]
@@ -137,7 +146,7 @@ def overwritten_header(data: bytes, content: Scan, number: int) -> int | None:
 
 
 def sound_runs(data: bytes, first_sequence: int, number: int) -> list[tuple[int, Scan]]:
-    """As scan(), and again behind each damage: what is whole, with the first sequence number of each part."""
+    """Like scan(), but resume after each damaged part. Return (first sequence number, scan) per intact run."""
     found = [(first_sequence, scan(data, first_sequence, number))]
     while found[-1][1].tail is Tail.DAMAGED:
         behind = scan_behind(data, found[-1][1].bad_offset, number)
@@ -148,9 +157,9 @@ def sound_runs(data: bytes, first_sequence: int, number: int) -> list[tuple[int,
 
 
 def whole_parts(files: Iterable[tuple[bytes, int, int]]) -> list[list[tuple[int, bytes]]]:
-    """What is whole of a log: sequence numbers and payloads, without a gap in each part.
+    """Return the intact parts of a log, each a gapless list of (sequence number, payload).
 
-    `files`: the content of each, its first sequence number, its number; in order.
+    `files` yields (content, first sequence number, file number) for each file, in order.
     """
     parts: list[list[tuple[int, bytes]]] = []
     for data, first_sequence, number in files:
@@ -165,7 +174,7 @@ def whole_parts(files: Iterable[tuple[bytes, int, int]]) -> list[list[tuple[int,
 
 
 def scan_behind(data: bytes, offset: int, number: int) -> tuple[int, Scan] | None:
-    """As scan(), for the records behind damage at `offset`, with the first sequence number; None: there are none."""
+    """Scan the records after the damage at `offset`. Return (first sequence number, scan), or None."""
     at = data.find(_RECORD_MAGIC, offset + 1)
     while at >= 0:
         header = _read_header(data, at, number) if at % _ALIGNMENT == 0 else None
@@ -189,7 +198,7 @@ def _scan_from(data: bytes, at: int, sequence: int, number: int) -> Scan:
 def _next_record(
     data: bytes, view: memoryview, at: int, sequence: int, number: int
 ) -> tuple[int, _RecordHeader] | None:
-    """The record with this sequence number, at `at` or behind padding at the next page."""
+    """Find the record with this sequence number, at `at` or, after padding, on the next page."""
     for offset in (at, round_up(at, PAGE_BYTES)):
         header = _read_header(data, offset, number)
         if header is None or header.sequence != sequence:
@@ -203,7 +212,7 @@ def _next_record(
 
 
 def _read_header(data: bytes, offset: int, number: int) -> _RecordHeader | None:
-    """The record header at an offset if it is whole and of this file."""
+    """Return the record header at an offset, if it is intact and belongs to this file."""
     if not data.startswith(_RECORD_MAGIC, offset) or offset + RECORD_HEADER_BYTES > len(data):
         return None
     fields = data[offset : offset + _RECORD_FIELDS.size]
@@ -217,7 +226,7 @@ def _read_header(data: bytes, offset: int, number: int) -> _RecordHeader | None:
 
 
 def _judge_tail(data: bytes, end: int, expected: int, number: int) -> tuple[Tail, int]:
-    """Say what stands behind `end`, where record `expected` should be, and where it is."""
+    """Classify the data after `end`, where record `expected` should be, and return the bad offset too."""
     if not data[end:].strip(b"\0"):
         return Tail.CLEAN, end
     at = _where_it_would_be(data, end)
@@ -233,14 +242,14 @@ def _judge_tail(data: bytes, end: int, expected: int, number: int) -> tuple[Tail
 
 
 def _where_it_would_be(data: bytes, end: int) -> int:
-    """The offset of the bad record: the next page if a sync went before it, as a record's remains there show."""
+    """Return the bad record's offset: the next page if padding and a record's remains show a sync."""
     boundary = round_up(end, PAGE_BYTES)
     padded = not any(data[end:boundary])
     return boundary if padded and _resembles_record(data, boundary) else end
 
 
 def _later_headers(data: bytes, end: int, number: int) -> list[_RecordHeader]:
-    """The whole record headers of this file anywhere behind `end`."""
+    """Return all intact record headers of this file after `end`."""
     found: list[_RecordHeader] = []
     at = data.find(_RECORD_MAGIC, end)
     while at >= 0:
@@ -252,16 +261,17 @@ def _later_headers(data: bytes, end: int, number: int) -> list[_RecordHeader]:
 
 
 def _resembles_record(data: bytes, at: int) -> bool:
-    """Whether a record was begun here: most of its magic is there."""
+    """Return whether a record was started here, that is, whether most of its magic is present."""
     there = data[at : at + len(_RECORD_MAGIC)]
     return sum(a == b for a, b in zip(there, _RECORD_MAGIC, strict=False)) > len(_RECORD_MAGIC) // 2
 
 
 def _looks_interrupted(data: bytes, at: int, number: int) -> bool:
-    """Whether a write that a crash cut short explains the bad record at `at`.
+    """Return whether a write interrupted by a crash explains the bad record at `at`.
 
-    Space is zero before it is written, and sectors are written whole: such a record ends in zeros, or has more
-    empty sectors than it says, or the file ends. A record with none of these was written whole and altered later.
+    Unwritten space is zero and sectors are written atomically, so a torn record ends in zeros, has more zero sectors
+    than it declares, or extends past the end of the file. A record with none of these signs was written completely and
+    corrupted later.
     """
     header = _read_header(data, at, number)
     if header is None:
@@ -272,13 +282,13 @@ def _looks_interrupted(data: bytes, at: int, number: int) -> bool:
 
 
 def _empty_sectors(part: bytes, at: int) -> int:
-    """How many whole sectors are zeros in what lies at byte `at` of a file."""
+    """Count the whole all-zero sectors in `part`, which is located at file offset `at`."""
     starts = range(-at % _SECTOR_BYTES, len(part), _SECTOR_BYTES)
     return sum(part.startswith(_EMPTY_SECTOR, start) for start in starts)
 
 
 def _misses_sector(data: bytes, start: int, end: int) -> bool:
-    """Whether the part of [start, end) in some sector is all zeros, or behind the end of the file."""
+    """Return whether the part of [start, end) within some sector is all zeros or past the end of file."""
     while start < end:
         stop = min(end, start + _SECTOR_BYTES - start % _SECTOR_BYTES)
         if not any(data[start:stop]):

@@ -1,6 +1,6 @@
-"""Erasure coding: a segment cut into k shards, m parity shards computed, lost shards recomputed (D7).
+"""Erasure coding: splitting a segment into k data shards, computing m parity shards, and reconstruction.
 
-The code is systematic and works byte by byte: shard i holds bytes [i*L, (i+1)*L) of the segment, and any
-range of k shards gives the same range of any other. Start with layout.py, then reed_solomon.py; isal.py is
-the only file that knows of the C library.
+The code is systematic and bytewise: shard i holds bytes [i*L, (i+1)*L) of the segment, and any range of k shards
+determines the same range of every other shard. Start with `dwd.ec.layout`, then read `dwd.ec.reed_solomon`. Only
+`dwd.ec.isal` uses the C library.
 """

@@ -1,7 +1,7 @@
-"""A thin binding of ISA-L's erasure-coding functions: pointers into the caller's own buffers, no copies.
+"""A thin, zero-copy binding to ISA-L's erasure coding functions.
 
-Rules: nothing here knows what a shard is. Calls go through CDLL, which lets other threads run meanwhile.
-The library is the one that the pyeclib wheel carries, or else the system's.
+This module knows nothing about shards. Calls go through CDLL, which releases the GIL. The library bundled with the
+pyeclib wheel is preferred over the system's.
 """
 
 import ctypes
@@ -17,12 +17,12 @@ from dwd.codec.memory import Buffer
 from dwd.model.checks import invariant
 from dwd.model.errors import Fault
 
-_TABLE_BYTES: Final = 32  # that ISA-L expands each coefficient to
+_TABLE_BYTES: Final = 32  # the size to which ISA-L expands each coefficient
 
 
 @attrs.frozen
 class Tables:
-    """Coefficients in the form that encode_data wants; how they look depends on the processor."""
+    """Expanded coefficients for encode_data. Their layout depends on the CPU."""
 
     columns: int
     rows: int
@@ -30,14 +30,14 @@ class Tables:
 
 
 def cauchy_matrix(rows: int, columns: int) -> bytes:
-    """An identity on top of a Cauchy matrix, row by row: any `columns` of its rows can be inverted."""
+    """Return an identity matrix above a Cauchy matrix, row-major. Any `columns` rows are invertible."""
     matrix = ctypes.create_string_buffer(rows * columns)
     _library().gf_gen_cauchy1_matrix(matrix, rows, columns)
     return matrix.raw
 
 
 def invert_matrix(matrix: bytes, size: int) -> bytes:
-    """The inverse over GF(256)."""
+    """Return the inverse of a matrix over GF(256)."""
     scratch = ctypes.create_string_buffer(matrix, len(matrix))  # ISA-L destroys its input
     inverse = ctypes.create_string_buffer(len(matrix))
     status = _library().gf_invert_matrix(scratch, inverse, size)
@@ -46,7 +46,7 @@ def invert_matrix(matrix: bytes, size: int) -> bytes:
 
 
 def init_tables(coefficients: bytes, columns: int) -> Tables:
-    """Expand rows of coefficients."""
+    """Expand rows of coefficients into the tables that encode_data needs."""
     rows = len(coefficients) // columns
     raw = ctypes.create_string_buffer(_TABLE_BYTES * rows * columns)
     _library().ec_init_tables(columns, rows, coefficients, raw)

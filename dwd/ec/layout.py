@@ -1,6 +1,6 @@
-"""Where the bytes of a segment lie: pure arithmetic over a systematic code with contiguous shards.
+"""Mapping of segment byte ranges to shards, for a systematic code with contiguous shards.
 
-Shard i holds bytes [i*L, (i+1)*L) of the segment, so a small read touches one shard (D1).
+Shard i holds bytes [i*L, (i+1)*L) of the segment, so a small read touches one shard.
 """
 
 import attrs
@@ -19,7 +19,7 @@ class ShardRange:
 
 
 def shard_ranges(offset: int, length: int, shard_length: int) -> list[ShardRange]:
-    """The pieces that hold bytes [offset, offset+length) of a segment, in the order of the segment."""
+    """Return the shard ranges that hold bytes [offset, offset+length) of a segment, in segment order."""
     invariant(offset >= 0 and length >= 0, "E6", (offset, length))
     ranges = []
     end = offset + length

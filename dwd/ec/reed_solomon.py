@@ -1,7 +1,7 @@
-"""Parity from data, and lost shards from any k others: Reed-Solomon over GF(256), bytewise.
+"""Bytewise Reed-Solomon coding over GF(256): computing parity, and reconstructing from any k shards.
 
-Rules: the matrix (ISA-L's Cauchy, version 1 of the format) never changes, for shards on disk depend on it;
-with k = 1 parity shards are plain copies. All functions may be called from several threads.
+The matrix (ISA-L's Cauchy matrix in format version 1) must never change, because stored shards depend on it. With k =
+1, parity shards are plain copies. All functions are thread-safe.
 """
 
 import functools
@@ -16,20 +16,20 @@ from dwd.model.errors import SegmentLost
 from dwd.model.ids import ShardIndex
 from dwd.model.protection import Protection
 
-_PROTECTIONS_CACHED_MAX: Final = 64  # sheds the least recently used; at most 16 KiB each
-_DECODERS_CACHED_MAX: Final = 512  # sheds the least recently used; one is a pattern of loss
+_PROTECTIONS_CACHED_MAX: Final = 64  # LRU; at most 16 KiB per entry
+_DECODERS_CACHED_MAX: Final = 512  # LRU; one entry per erasure pattern
 
 
 class Codec:
-    """The code of one protection."""
+    """The Reed-Solomon codec for one protection (k+m)."""
 
     def __init__(self, protection: Protection) -> None:
         self.protection = protection
 
     def encode(self, data: bytearray | memoryview, shard_length: int) -> list[memoryview]:
-        """The m parity shards of the k data shards that lie side by side in `data`, which is not copied.
+        """Compute the m parity shards for the k contiguous data shards in `data`, which is not copied.
 
-        With k = 1 they are views of `data` itself.
+        With k = 1, the results are views of `data` itself.
         """
         k, m = self.protection.k, self.protection.m
         view = memoryview(data)
@@ -45,9 +45,9 @@ class Codec:
     def reconstruct(
         self, available: Mapping[ShardIndex, Buffer], wanted: Sequence[ShardIndex], length: int
     ) -> dict[ShardIndex, Buffer]:
-        """The wanted shards, or any one range of them, from the same range of at least k shards.
+        """Reconstruct the wanted shards, or one range of them, from the same range of at least k shards.
 
-        What was computed is not copied, for a copy takes as long as the computing: nobody may write to it.
+        The results are not copied, because that would take as long as computing them. The caller must not modify them.
 
         Raises:
             SegmentLost: fewer than k shards are available.
@@ -59,7 +59,7 @@ class Codec:
     def reconstruct_into(
         self, targets: Mapping[ShardIndex, Buffer], available: Mapping[ShardIndex, Buffer], length: int
     ) -> None:
-        """The same, into writable buffers: memory that was used before costs a good deal less than new one.
+        """Like reconstruct(), but write into the caller's buffers: reused memory is much cheaper than new.
 
         Raises:
             SegmentLost: fewer than k shards are available.
@@ -70,7 +70,7 @@ class Codec:
         for index, buffer in (*available.items(), *targets.items()):
             invariant(len(buffer) == length, "E3", (index, len(buffer), length))
         if len(available) < k:
-            raise SegmentLost(f"{k} shards are needed and {len(available)} are available")
+            raise SegmentLost(f"{k} shards are needed, but only {len(available)} are available")
         chosen = tuple(sorted(available)[:k])
         wanted = tuple(sorted(targets))
         if k == 1:
@@ -83,7 +83,7 @@ class Codec:
 
 @functools.lru_cache(_PROTECTIONS_CACHED_MAX)
 def _rows(protection: Protection) -> list[bytes]:
-    """Row i makes shard i out of the data shards."""
+    """Return the generator matrix rows. Row i computes shard i from the data shards."""
     k = protection.k
     matrix = isal.cauchy_matrix(protection.width, k)
     return [matrix[i * k : (i + 1) * k] for i in range(protection.width)]
@@ -96,7 +96,7 @@ def _encoder(protection: Protection) -> Tables:
 
 @functools.lru_cache(_DECODERS_CACHED_MAX)
 def _decoder(protection: Protection, chosen: tuple[ShardIndex, ...], lost: tuple[ShardIndex, ...]) -> Tables:
-    """Tables that make the lost shards out of the k chosen ones: their rows times the inverse of the chosen rows."""
+    """Return the decoding tables: the lost shards' rows times the inverse of the k chosen rows."""
     k, rows = protection.k, _rows(protection)
     inverse = isal.invert_matrix(b"".join(rows[index] for index in chosen), k)
     # A product of matrices is an encoding too: the rows of the inverse take the place of the data shards.

@@ -1,6 +1,6 @@
-"""All shards of a segment, ready for the bricks: digest, parity, block checksums, header pages.
+"""Encoding of a segment into shard images: digest, parity, block checksums and header pages.
 
-Rules: the data is not copied, so the buffer must stay as it is until the shards are written.
+The data is not copied, so the buffer must not change until the shards have been written.
 """
 
 from collections.abc import Sequence
@@ -17,12 +17,12 @@ from dwd.model.ids import SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 
-ShardImage: TypeAlias = tuple[bytes, memoryview]  # header page, body: what a shard's file holds
+ShardImage: TypeAlias = tuple[bytes, memoryview]  # the content of a shard file: header page and body
 
 
 @attrs.frozen
 class SegmentImage:
-    """A segment as the bricks will hold it."""
+    """An encoded segment, ready to be written to bricks."""
 
     digest: bytes
     shards: Sequence[ShardImage]  # by shard index
@@ -31,9 +31,9 @@ class SegmentImage:
 def build_shards(
     volume: VolumeId, segment: SegmentId, protection: Protection, buffer: bytearray | memoryview, length: int
 ) -> SegmentImage:
-    """Encode the first `length` bytes of a writable buffer that has room for k whole shards.
+    """Encode the first `length` bytes of a writable buffer that is large enough for k whole shards.
 
-    What lies behind them, up to the end of the last shard, is overwritten with zeros.
+    The bytes after them, up to the end of the last data shard, are overwritten with zeros.
     """
     shard_length = protection.shard_length(length)
     end = protection.k * shard_length

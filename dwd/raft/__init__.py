@@ -1,4 +1,5 @@
-"""Consensus as a machine without I/O: messages, ticks and proposals in; entries to write and to apply out.
+"""The Raft algorithm as a state machine without I/O.
 
-Time is ticks, chance is injected, nobody is called back. The shell (a service) owns the loop that node.py describes.
+Messages, ticks and proposals go in; entries to write and to apply come out. Time is measured in ticks, randomness is
+injected, and there are no callbacks. The caller runs the loop described in `dwd.raft.node`.
 """

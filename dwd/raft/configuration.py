@@ -1,8 +1,10 @@
-"""Who belongs to a group, and what a change of that looks like. Pure values; membership.py says when one is in force.
+"""Raft group configurations and membership changes, as pure values.
 
-A change of voters passes through a joint configuration, in which every decision needs a majority of the old voters and
-one of the new. It is left by a second entry of the log, which the leader adds by itself. Learners decide nothing, so a
-change of learners alone is one entry.
+`dwd.raft.membership` determines when a configuration takes effect.
+
+A change of voters passes through a joint configuration, in which every decision needs a majority of both the old and
+the new voters. The leader leaves it automatically by appending a second entry. Learners do not vote, so a change that
+affects only learners takes a single entry.
 """
 
 from collections.abc import Iterable
@@ -16,29 +18,30 @@ from dwd.model.errors import BadRequest, CorruptWal, NotSafe
 from dwd.model.ids import LogIndex, NodeId
 from dwd.raft.quorum import Voters
 
-MEMBERS_MAX: Final = 64  # refuse: a leader holds a pipeline for each
+MEMBERS_MAX: Final = 64  # a hard limit, because the leader keeps a pipeline for each member
 
 
 class ChangeKind(IntEnum):
-    """What a node is to become."""
+    """The role that a membership change gives a node."""
 
     VOTER = 0
-    LEARNER = 1  # receives the log, decides nothing
-    WITNESS = 2  # votes, and leads only to hand its log over
+    LEARNER = 1  # receives the log but does not vote
+    WITNESS = 2  # votes, and becomes leader only to pass its log to a full voter
     REMOVE = 3
 
 
 class MemberChange(msgspec.Struct, frozen=True, array_like=True):
-    """One node's part in a change."""
+    """The change to one node within a membership change."""
 
     kind: ChangeKind
     node: NodeId
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
-    """The members, each list in order. While `outgoing` is not empty, it is joint.
+    """The members of a group, each list sorted. The configuration is joint while `outgoing` is not empty.
 
-    `learners_next` are outgoing voters that become learners when it is left. `witnesses` are voters, of either list.
+    `learners_next` lists outgoing voters that become learners when the joint configuration is left. Each of `witnesses`
+    is also in `voters` or `outgoing`.
     """
 
     voters: tuple[NodeId, ...] = ()
@@ -49,44 +52,44 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_joint(self) -> bool:
-        """Whether two sets of voters decide."""
+        """Whether decisions need a majority of both the old and the new voters."""
         return bool(self.outgoing)
 
     @property
     def quorum(self) -> Voters:
-        """Who decides."""
+        """The voter sets that form a quorum."""
         return Voters(frozenset(self.voters), frozenset(self.outgoing))
 
     @property
     def members(self) -> frozenset[NodeId]:
-        """Everyone who receives the log."""
+        """All nodes that receive the log."""
         return frozenset((*self.voters, *self.outgoing, *self.learners))
 
     def votes(self, node: NodeId) -> bool:
-        """Whether a node's vote counts."""
+        """Return whether a node is a voter, incoming or outgoing."""
         return node in self.voters or node in self.outgoing
 
     def may_lead(self, node: NodeId) -> bool:
-        """Whether a node can be asked to lead; one that is on its way out leads until it is."""
+        """Return whether a node can be asked to lead. An outgoing voter can until it has been removed."""
         return self.votes(node) and node not in self.witnesses
 
     def may_borrow(self, node: NodeId) -> bool:
-        """Whether a node may read under its leader's lease.
+        """Return whether a node may serve reads under the leader's lease.
 
-        Not one that is on its way out: it is told nothing any more. Nor one beside a sole voter, for that has only to
-        start to go on without it, and waits for nobody then.
+        A node that is being removed may not, because it stops receiving entries. Nor may a learner in a group with a
+        single voter: after a restart, that voter proceeds alone and waits for no other node.
         """
         stays = node in self.learners or node in self.learners_next
         return node in self.voters or (stays and len(self.voters) > 1)
 
     def changed(self, changes: Iterable[MemberChange]) -> "Configuration":
-        """The configuration that begins a change: joint, or final where the voters stay.
+        """Return the first configuration of a change: joint, or final if the voters stay the same.
 
         Raises:
-            BadRequest: the changes contradict each other or what is there, or change nothing.
-            NotSafe: no voter that can lead would be left, or witnesses could decide alone.
+            BadRequest: the changes conflict with each other or with this configuration, or have no effect.
+            NotSafe: no voter that can lead would remain, or witnesses alone would form a majority.
         """
-        invariant(not self.is_joint, "R14", ("a change on top of a change", self))
+        invariant(not self.is_joint, "R14", ("membership change during a joint configuration", self))
         goal = _Goal(self)
         for change in changes:
             goal.take(change)
@@ -94,7 +97,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         _check_goal(voters, learners, witnesses)
         old = frozenset(self.voters)
         if voters == old and learners == frozenset(self.learners):
-            raise BadRequest("the members are what they are to become already: there is nothing to change")
+            raise BadRequest("nothing to change: the members already have the requested roles")
         if voters == old:
             return Configuration(self.voters, (), _ordered(learners), (), self.witnesses)
         return Configuration(
@@ -106,20 +109,20 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def left(self) -> "Configuration":
-        """What a joint configuration becomes."""
+        """Return the configuration that results from leaving this joint configuration."""
         learners = _ordered(frozenset((*self.learners, *self.learners_next)))
         return Configuration(self.voters, (), learners, (), tuple(n for n in self.witnesses if n in self.voters))
 
 
 class Placed(msgspec.Struct, frozen=True, array_like=True):
-    """A configuration, and the entry that brought it (0: the group was made with it)."""
+    """A configuration and the index of the entry that introduced it (0 for the initial configuration)."""
 
     index: LogIndex
     configuration: Configuration
 
 
 class _Goal:
-    """The sets that a list of changes leads to."""
+    """The member sets that result from a list of changes."""
 
     def __init__(self, start: Configuration) -> None:
         self.voters = set(start.voters)
@@ -131,15 +134,15 @@ class _Goal:
         """Apply one change."""
         node = change.node
         if node < 1:
-            raise BadRequest(f"{node} is no id of a node")
+            raise BadRequest(f"{node} is not a valid node ID")
         if node in self._named:
-            raise BadRequest(f"node {node} is named twice in one change")
+            raise BadRequest(f"node {node} appears twice in one membership change")
         self._named.add(node)
         known = node in self.voters or node in self.learners
         if known and change.kind is not ChangeKind.REMOVE:
             self._check_kind(change)
         if not known and change.kind is ChangeKind.REMOVE:
-            raise BadRequest(f"node {node} is no member")
+            raise BadRequest(f"node {node} is not a member")
         for group in (self.voters, self.learners, self.witnesses):
             group.discard(node)
         if change.kind in (ChangeKind.VOTER, ChangeKind.WITNESS):
@@ -150,18 +153,23 @@ class _Goal:
             self.learners.add(node)
 
     def _check_kind(self, change: MemberChange) -> None:
-        """What a node keeps on its disk is settled when it joins."""
+        """Reject a switch between witness and full member: what a node stores is fixed when it joins."""
         if (change.node in self.witnesses) != (change.kind is ChangeKind.WITNESS):
-            raise BadRequest(f"node {change.node} cannot change between witness and full member: remove it, join anew")
+            raise BadRequest(
+                f"node {change.node} cannot change between witness and full member; remove it and join it again"
+            )
 
 
 def _check_goal(voters: frozenset[NodeId], learners: frozenset[NodeId], witnesses: frozenset[NodeId]) -> None:
     if len(voters) + len(learners) > MEMBERS_MAX:
-        raise BadRequest(f"a group has at most {MEMBERS_MAX} members")
+        raise BadRequest(f"a group can have at most {MEMBERS_MAX} members")
     if not voters - witnesses:
-        raise NotSafe("no voter that can lead would be left")
+        raise NotSafe("no voter that can become leader would remain")
     if len(witnesses) > len(voters) // 2:
-        raise NotSafe(f"{len(witnesses)} witnesses of {len(voters)} voters could decide alone, and none can lead")
+        raise NotSafe(
+            f"{len(witnesses)} witnesses out of {len(voters)} voters would form a majority on their own, and "
+            "witnesses cannot lead"
+        )
 
 
 def _ordered(nodes: frozenset[NodeId]) -> tuple[NodeId, ...]:
@@ -173,17 +181,17 @@ _decoder: Final = msgspec.msgpack.Decoder(Configuration)
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """The data of a CONFIGURATION entry."""
+    """Encode the data of a CONFIGURATION entry."""
     return _encoder.encode(configuration)
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Read it back.
+    """Decode the data of a CONFIGURATION entry.
 
     Raises:
-        CorruptWal: it is none.
+        CorruptWal: the data is not a valid configuration.
     """
     try:
         return _decoder.decode(data)
     except msgspec.DecodeError as error:
-        raise CorruptWal(f"an entry that should hold a configuration cannot be decoded: {error}") from error
+        raise CorruptWal(f"a configuration entry cannot be decoded: {error}") from error

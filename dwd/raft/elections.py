@@ -1,4 +1,4 @@
-"""What a node brings to elections: its term, its vote, its patience, and the votes that it was given."""
+"""A node's election state: its term, its vote, its election timer, and the votes that it has received."""
 
 from collections.abc import Callable
 from typing import Final
@@ -8,15 +8,15 @@ from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.raft.quorum import Outcome, Voters
 from dwd.raft.types import NOBODY, HardState, VoteRequest
 
-ELECTION_TICKS: Final = 10  # and up to as many more by chance; also how long a leader is trusted
+ELECTION_TICKS: Final = 10  # plus a random extra of up to as many; also how long a leader is trusted
 _WATCHFUL_TICKS: Final = ELECTION_TICKS // 2
 
 
 class Elections:
-    """The vote is given once a term, and the term never falls."""
+    """Election state. A node votes at most once per term, and its term never decreases."""
 
     def __init__(self, node: NodeId, hard_state: HardState, patience: int, draw: Callable[[int], int]) -> None:
-        """Begin with what the WAL held. With `patience`, wait so many election time-outs longer than others."""
+        """Start from the recovered hard state. `patience` adds that many election timeouts to each wait."""
         self._id = node
         self.term = hard_state.term
         self.vote = hard_state.vote
@@ -28,65 +28,66 @@ class Elections:
         self.start_timer()
 
     def start_timer(self) -> None:
-        """Wait anew before standing."""
+        """Restart the election timer with a new random timeout."""
         self._elapsed = 0
         self._timeout = ELECTION_TICKS * (1 + self._patience) + self._draw(ELECTION_TICKS)
 
     def heard_leader(self) -> None:
-        """There is a leader, and it is well."""
+        """Reset the election timer after hearing from the leader."""
         self._elapsed = 0
 
     def tick(self) -> bool:
-        """Time passes. Returns whether it is time to stand."""
+        """Advance the timer by one tick, and return whether the election timeout has expired."""
         self._elapsed += 1
         return self._elapsed >= self._timeout
 
     @property
     def idle_ticks(self) -> int:
-        """How many of the next ticks do nothing but bring the time to stand nearer.
+        """The number of upcoming ticks that only advance the election timer.
 
-        The last of them count one by one: whoever slept for too long hears what its leader said before it stands.
+        The last few ticks before the timeout are excluded, so that a node that overslept processes its leader's
+        messages before it starts an election.
         """
         return max(0, self._timeout - self._elapsed - _WATCHFUL_TICKS)
 
     @property
     def trusting(self) -> bool:
-        """Whether a leader was heard so lately that nobody else should lead."""
+        """Whether the leader was heard from so recently that no other node should be elected."""
         return self._elapsed < ELECTION_TICKS
 
     def enter(self, term: Term) -> None:
-        """Go on to a later term, in which nobody has this node's vote."""
-        invariant(term >= self.term, "R12", f"term {self.term} to {term}")
+        """Advance to `term`, clearing the vote if the term is new."""
+        invariant(term >= self.term, "R12", f"term decreased from {self.term} to {term}")
         if term > self.term:
             self.term, self.vote = term, NOBODY
 
     def stand(self) -> None:
-        """Begin the next term, with a vote for oneself."""
+        """Start the next term and vote for this node."""
         self.enter(Term(self.term + 1))
         self.give_vote(self._id)
 
     def give_vote(self, node: NodeId) -> None:
-        """This term's only vote."""
+        """Cast this term's only vote."""
         invariant(self.vote in (NOBODY, node), "R18", (self.term, self.vote, node))
         self.vote = node
         self.start_timer()
 
     def ask(self) -> None:
-        """Count the votes from here on."""
+        """Start a new tally that contains only this node's own vote."""
         self._votes = {self._id: True}
 
     def count(self, voter: NodeId, granted: bool) -> None:  # noqa: FBT001
-        """An answer has come; the first of each voter counts."""
+        """Record a vote reply. Only the first reply from each voter is counted."""
         self._votes.setdefault(voter, granted)
 
     def outcome(self, quorum: Voters) -> Outcome:
-        """Where the vote stands."""
+        """Return the current outcome of the vote."""
         return quorum.outcome(self._votes)
 
     def grants(self, request: VoteRequest, leader: NodeId, last_term: Term, last_index: LogIndex) -> bool:
-        """Whether this node's vote is given: if it is free, and to nobody whose log is older than its own.
+        """Return whether to grant a vote: it must be available, and the candidate's log must be up to date.
 
-        The same rule answers a pre-vote: whoever could not win shall not try.
+        Pre-votes follow the same rule, so that a node that cannot win does not start an election.
         """
         free = self.vote in (NOBODY, request.sender) and leader in (NOBODY, request.sender)
         able = free or (request.pre and request.term > self.term)

@@ -1,4 +1,4 @@
-"""What a follower does with its leader's entries, heartbeats and snapshots, and what it answers."""
+"""The follower's handling of appends, heartbeats and snapshots from the leader."""
 
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.raft.granted import GrantedLease
@@ -8,7 +8,7 @@ from dwd.raft.types import Append, AppendReply, Heartbeat, HeartbeatReply, Insta
 
 
 class Following:
-    """The node has seen to it that the sender leads the node's term."""
+    """The follower role. The caller has already checked that the sender is the current term's leader."""
 
     def __init__(
         self, node: NodeId, log: RaftLog, clock: LeaseClock, lease: GrantedLease, outbox: list[Message]
@@ -21,7 +21,7 @@ class Following:
         self._restored: Manifest | None = None
 
     def take(self, message: Append | Heartbeat | InstallSnapshot) -> None:
-        """Do what the leader says."""
+        """Process a message from the leader and queue the reply."""
         match message:
             case Append():
                 self._append(message)
@@ -44,18 +44,18 @@ class Following:
 
     @property
     def is_restoring(self) -> bool:
-        """Whether a snapshot has taken the log's place, and is in no Ready yet."""
+        """Whether a snapshot has replaced the log and has not yet been included in a Ready."""
         return self._restored is not None
 
     def take_restored(self) -> Manifest | None:
-        """The snapshot that took the log's place since this was last asked."""
+        """Return the snapshot that has replaced the log since the last call, if any."""
         restored, self._restored = self._restored, None
         return restored
 
     def _append(self, message: Append) -> None:
         log = self._log
         if message.previous_index < log.committed:
-            # Late: what is committed here equals the leader's log by the rules of elections.
+            # A stale append: the committed prefix already matches the leader's log (leader completeness).
             self._accept(message, log.committed)
             return
         last = log.accept(message.previous_index, message.previous_term, message.entries)
@@ -71,7 +71,7 @@ class Following:
         self._accept(message, last)
 
     def _restore(self, message: InstallSnapshot) -> None:
-        """A snapshot is taken only where the log cannot serve: it is behind, or another."""
+        """Install a snapshot, but only if the log lacks its last entry or conflicts with it."""
         log, manifest = self._log, message.manifest
         if manifest.index > log.committed:
             if log.term(manifest.index) == manifest.term:

@@ -1,7 +1,10 @@
-"""A follower's share of its leader's lease: while it holds, what this node has taken is all that anyone was told.
+"""The follower's side of a read lease granted by the leader.
 
-It asks with its answers to heartbeats while somebody reads here, and counts from the time of its question, on its own
-clock, a tenth less than it was told: so it ends before the leader stops waiting for it, whatever the way took.
+While the lease is valid, the follower's log contains every entry that has been acknowledged to any client.
+
+A follower that is serving reads requests the lease in its heartbeat replies. It measures the lease on its own clock
+from the time of the request, and shortens it to allow for 10% clock drift. The lease therefore expires before the
+leader stops waiting for this follower, whatever the network delay.
 """
 
 from typing import Final
@@ -10,37 +13,44 @@ from dwd.model.ids import LogIndex, Term
 from dwd.raft.lease import DRIFT_TENTHS, LeaseClock
 from dwd.raft.types import Grant
 
-QUESTIONS_MAX: Final = 64  # drop: the oldest, whose answer would be worth nothing
-# Somebody reads: two reads within a tick or so, and a second and a half behind the last of many.
+QUESTIONS_MAX: Final = 64  # the oldest request is dropped; a grant for it would be useless
+# Demand for the lease starts with two reads within about a tick, and lasts 1.5 s after the last of many reads.
 _READ_TICKS: Final = 5
 _INTEREST_TICKS_MIN: Final = 8
 _INTEREST_TICKS_MAX: Final = 24
 
 
 class GrantedLease:
-    """What the node was lent by the leader of one term."""
+    """The read lease that a follower holds from the leader of one term."""
 
     def __init__(self, clock: LeaseClock, question: int) -> None:
-        """`question`: a number that no question of this node had, nor the next 2^62; also not before a restart."""
+        """Start without a lease.
+
+        `question` is the initial request number. This node must never have used it or any of the next 2^62 numbers,
+        even before a restart.
+        """
         self._clock = clock
         self._question = question
-        self._asked: dict[int, int] = {}  # the time of each question that is not answered yet, by our clock
+        self._asked: dict[int, int] = {}  # local send time of each unanswered lease request
         self._term = Term(0)
         self._until = 0
         self._index = LogIndex(0)
         self._interest_ticks = 0
 
     def tick(self) -> None:
-        """Time has passed: perhaps nobody reads any more."""
+        """Advance by one tick, decaying the demand for the lease."""
         self._interest_ticks = max(0, self._interest_ticks - 1)
 
     @property
     def is_wanted(self) -> bool:
-        """Whether somebody has read here of late."""
+        """Whether this node has served reads recently."""
         return self._interest_ticks > 0
 
     def ask(self) -> int:
-        """A question that the leader may answer, one for all that is said between two ticks; 0: nobody reads here."""
+        """Return the number of a lease request, or 0 if there is no demand.
+
+        All messages between two ticks share one request.
+        """
         if self._clock.lease_ns == 0 or self._interest_ticks < _INTEREST_TICKS_MIN:
             return 0
         if self._asked.get(self._question) == self._clock.now:
@@ -52,7 +62,7 @@ class GrantedLease:
         return self._question
 
     def granted(self, grant: Grant, term: Term) -> None:
-        """The leader of this term lends its lease; an answer may be late or doubled."""
+        """Accept a grant from the leader of `term`. Grants may be late or duplicated."""
         asked_at = self._asked.get(grant.question)
         if asked_at is None:
             return
@@ -63,12 +73,15 @@ class GrantedLease:
         self._index = max(self._index, grant.index)
 
     def give_back(self) -> None:
-        """Serve nothing by what was lent, nor by what may be on its way here."""
+        """Give up the lease, including any grant that is still in flight."""
         self._until = 0
         self._asked.clear()
 
     def read(self, now_ns: int, term: Term) -> LogIndex | None:
-        """How far at least a read at this time must see, beside all that is in the log; None: it is to be asked."""
+        """Return the minimum index that a read at this time must see, in addition to the whole local log.
+
+        Return None if the lease is not valid, in which case the caller must ask the leader.
+        """
         self._interest_ticks = min(_INTEREST_TICKS_MAX, self._interest_ticks + _READ_TICKS)
         if term != self._term or max(now_ns, self._clock.now) >= self._until:
             return None

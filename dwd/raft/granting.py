@@ -1,8 +1,11 @@
-"""Which followers may read by themselves: a leader lends them its lease, and tells them of every change in time.
+"""The leader's side of follower read leases.
 
-Whoever is lent the lease must have taken an entry before it counts: the log itself is what tells it. What is lent ends
-with the leader's own lease (lease.py), and is lent anew at ticks to those who ask and keep up. One that lags is asked
-to give it back, and gets none for a while: twice as long each time. If it does not answer, it is waited for to the end.
+An entry is committed only after every lease holder has accepted it, so the log itself keeps the holders up to date. A
+grant expires with the leader's own lease (dwd.raft.lease), and is renewed on ticks for followers that request it and
+keep up.
+
+A lagging follower has its lease recalled, and gets no new one for a period that doubles each time. If it does not
+reply, the leader waits for the lease to expire.
 """
 
 from collections.abc import Mapping
@@ -24,63 +27,63 @@ _NOTHING: Final = LogIndex(0)
 
 @attrs.define
 class _Reader:
-    """A follower that has asked in this term."""
+    """A follower that has requested a lease in this term."""
 
-    question: int = 0  # the newest that waits for an answer; 0: none does
-    until: int = 0  # by our clock: then what it was lent is over; 0: it has nothing
-    recall: int = 0  # the number under which it is asked to give that back; 0: it is not
+    question: int = 0  # the newest unanswered lease request; 0 if none
+    until: int = 0  # when its lease expires, on the leader's clock; 0 if it has none
+    recall: int = 0  # the number of the pending recall; 0 if none
     barred_ticks: int = 0
-    good_ticks: int = 0  # since it was barred
+    good_ticks: int = 0  # ticks for which it has kept up since it was last barred
     penalty_ticks: int = PENALTY_TICKS_MIN
 
 
 class Granting:
-    """The readers of one leader's term: members of the group, and those that were until their time is over."""
+    """The follower leases of one term, including those of removed members until they expire."""
 
     def __init__(self, clock: LeaseClock) -> None:
         self._clock = clock
         self._readers: dict[NodeId, _Reader] = {}
-        self._expected = _NOTHING  # what a quorum had at the last tick
+        self._expected = _NOTHING  # the index that a quorum had reached at the last tick
         self._recalls = 0
 
     @property
     def is_wanted(self) -> bool:
-        """Whether anybody asks since the last tick."""
+        """Whether any follower has requested a lease since the last tick."""
         return any(reader.question for reader in self._readers.values())
 
     @property
     def is_out(self) -> bool:
-        """Whether a follower may be reading by itself."""
+        """Whether any follower may hold a valid lease."""
         return any(self._holds(reader) for reader in self._readers.values())
 
     @property
     def readers(self) -> list[NodeId]:
-        """Who may be reading by itself."""
+        """The followers that may hold a valid lease."""
         return [node for node, reader in self._readers.items() if self._holds(reader)]
 
     def asked(self, node: NodeId, question: int) -> None:
-        """A follower wants to read by itself."""
+        """Record a follower's lease request."""
         reader = self._readers.setdefault(node, _Reader())
         reader.question = max(question, reader.question)
 
     @property
     def recalls(self) -> dict[NodeId, int]:
-        """Who is to give back what it was lent, and the number under which it says so."""
+        """The pending recalls: the recall number that each follower must acknowledge."""
         return {node: reader.recall for node, reader in self._readers.items() if reader.recall}
 
     def recall_all(self) -> None:
-        """All readers are to give back what they were lent."""
+        """Recall all outstanding leases."""
         for reader in self._readers.values():
             self._recall(reader)
 
     def returned(self, node: NodeId, recall: int) -> None:
-        """A follower serves nothing by what it was lent before this recall; an old answer says nothing."""
+        """Record that a follower has returned its lease. A reply to an older recall is ignored."""
         reader = self._readers.get(node)
         if reader is not None and reader.recall == recall:
             reader.until = reader.recall = 0
 
     def told(self, reached: LogIndex, progress: Mapping[NodeId, Progress]) -> LogIndex:
-        """How far entries may count of which a quorum has all up to `reached`: every reader has to have them, too."""
+        """Return the highest committable index: the quorum's `reached`, limited by every lease holder."""
         for node, reader in self._readers.items():
             if self._holds(reader):
                 reached = min(reached, progress[node].match if node in progress else _NOTHING)
@@ -89,9 +92,9 @@ class Granting:
     def tick(
         self, remaining_ns: int, reached: LogIndex, committed: LogIndex, progress: Mapping[NodeId, Progress]
     ) -> dict[NodeId, Grant]:
-        """Lend what remains of the lease at this very time to those who asked before it.
+        """Grant the remainder of the leader's lease, as of this tick, to the followers that requested it.
 
-        Whoever lacks what a quorum had a tick ago would hold up the others.
+        A follower that lacks entries which a quorum had one tick ago gets no grant, because it would delay commits.
         """
         grants: dict[NodeId, Grant] = {}
         for node, reader in tuple(self._readers.items()):

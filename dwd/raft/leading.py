@@ -1,6 +1,7 @@
-"""One term of leading: proposals, changes of membership, reads, and handing over. A node that leads has one of these.
+"""The leader role for one term: proposals, membership changes, reads and leadership transfer.
 
-It puts messages into the node's outbox and answers into the node's list, and says when the node must stop leading.
+The leader appends messages to the node's outbox and read results to the node's list, and reports when the node must
+step down.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -33,14 +34,14 @@ from dwd.raft.types import (
     TimeoutNow,
 )
 
-QUIET_TICKS: Final = 3  # from one heartbeat to the next while nothing is under way; else there is one each tick
-RECALL_TICKS: Final = 2  # then a successor is asked all the same, and waits for who has not answered
-UNAPPLIED_BYTES_MAX: Final = 64 * MIB  # refuse: what a leader took and has not seen applied
+QUIET_TICKS: Final = 3  # heartbeat interval when idle; otherwise there is a heartbeat on every tick
+RECALL_TICKS: Final = 2  # after this, a transfer proceeds anyway, and the successor waits out the unreturned leases
+UNAPPLIED_BYTES_MAX: Final = 64 * MIB  # proposals are refused when this much is accepted but not yet applied
 
 
 @attrs.frozen
 class Place:
-    """Where a leader stands: the parts of its node that it works with."""
+    """The parts of a node's state that the leader role uses."""
 
     node: NodeId
     witness: bool
@@ -53,7 +54,7 @@ class Place:
 
 @attrs.define
 class _Transfer:
-    """A hand-over that is under way."""
+    """A leadership transfer in progress."""
 
     target: NodeId
     ticks: int = 0
@@ -61,10 +62,10 @@ class _Transfer:
 
 
 class Leadership:
-    """Begins with an empty entry, which lets it commit what earlier leaders left."""
+    """The leader of one term. It starts by appending a no-op, so it can commit entries of earlier terms."""
 
     def __init__(self, place: Place, *, excused: bool) -> None:
-        """`excused`: the leader before gave up its lease for this one."""
+        """Start the term. `excused` means that the previous leader gave up its lease for this one."""
         self._place = place
         self._log = place.log
         self._replication = Replication(place.node, place.term, place.log, place.outbox)
@@ -76,13 +77,13 @@ class Leadership:
         self._elapsed = 0
         self._silent_ticks = 0  # since the last heartbeats
         self._settled = False  # an entry of this term is committed
-        self.resigned = False  # it is no voter any more, and that is committed
+        self.resigned = False  # this node's removal from the voters is committed
         self._add(EntryKind.NO_OP, b"")
         self._replication.broadcast()
 
     @property
     def progress(self) -> Mapping[NodeId, Progress]:
-        """Every follower."""
+        """The replication progress of each follower."""
         return self._replication.progress
 
     @property
@@ -92,17 +93,17 @@ class Leadership:
 
     @property
     def transferee(self) -> NodeId | None:
-        """To whom it is handing over."""
+        """The target of the leadership transfer in progress, if any."""
         return self._transfer.target if self._transfer is not None else None
 
     def tick(self) -> bool:
-        """Time passes. Returns whether this node may go on leading."""
+        """Advance by one tick, and return whether this node may remain leader."""
         self._lease.tick(self._log.last_index)
         self._elapsed += 1
         if self._elapsed >= ELECTION_TICKS:
             self._elapsed = 0
             if not self._replication.hears_a_quorum():
-                return False  # cut off from its followers, who may have another leader by now
+                return False  # cut off from the quorum, which may have elected another leader
         self._tick_transfer()
         self._replication.tick()
         self._silent_ticks += 1
@@ -118,30 +119,30 @@ class Leadership:
 
     @property
     def idle_ticks(self) -> int:
-        """How many of the next ticks will do nothing but pass."""
+        """The number of upcoming ticks that will have no effect."""
         if not self._is_quiet or self._granting.is_wanted or self._lease.is_wanted:
             return 0
         until = QUIET_TICKS - self._silent_ticks
-        if not all(progress.heard for progress in self.progress.values()):  # else the next check of the quorum passes
+        if not all(progress.heard for progress in self.progress.values()):  # otherwise the next quorum check passes
             until = min(until, ELECTION_TICKS - self._elapsed)
         return max(0, until - 1)
 
     @property
     def _is_quiet(self) -> bool:
-        """Whether no follower lacks anything, and nobody waits for an answer: then it is enough to be known to live."""
+        """Whether all followers are up to date and no reply is awaited, so heartbeats only signal liveness."""
         waits = self.reads.awaited or self._granting.recalls or self._transfer is not None
         return not waits and self._replication.is_level
 
     # Proposals
 
     def propose(self, payloads: Sequence[bytes], awaited_by: Collection[NodeId] | None = None) -> LogIndex:
-        """Add commands to the log and return the index of the last. Raises as RaftNode.propose()."""
+        """Append commands to the log and return the last index. Raises as RaftNode.propose() does."""
         self._check_open()
         sizes = [len(payload) for payload in payloads]
         size = sum(sizes)
         if self._unapplied_bytes > 0 and self._unapplied_bytes + size > UNAPPLIED_BYTES_MAX:
             raise Overloaded(f"{self._unapplied_bytes} bytes of proposals are not applied yet")
-        invariant(max(sizes, default=0) <= APPEND_BYTES_MAX, "R10", ("bytes of commands", sizes))
+        invariant(max(sizes, default=0) <= APPEND_BYTES_MAX, "R10", ("command sizes", sizes))
         term, first = self._place.term, self._log.last_index + 1
         command = EntryKind.COMMAND
         self._log.append(
@@ -153,25 +154,27 @@ class Leadership:
         return self._log.last_index
 
     def propose_change(self, changes: Sequence[MemberChange]) -> LogIndex:
-        """Begin a change of membership. Raises as RaftNode.propose_change()."""
+        """Begin a membership change. Raises as RaftNode.propose_change() does."""
         self._check_open()
         membership = self._log.membership
         if not self._settled:
-            raise Overloaded("this leader is new: it has committed nothing yet")
+            raise Overloaded("the leader is newly elected and has not committed an entry yet")
         if membership.index > self._log.committed or membership.current.is_joint:
-            raise Overloaded("another change of membership is under way")
+            raise Overloaded("another membership change is in progress")
         self._reconfigure(membership.current.changed(changes))
         return self._log.last_index
 
     def applied(self, size: int) -> None:
-        """So many bytes of commands are not waiting any more."""
+        """Record that `size` bytes of commands have been applied."""
         self._unapplied_bytes = max(0, self._unapplied_bytes - size)
 
     def _check_open(self) -> None:
         if self._transfer is not None:
-            raise NotLeader(f"node {self._place.node} is handing over to node {self._transfer.target}")
+            raise NotLeader(f"node {self._place.node} is transferring leadership to node {self._transfer.target}")
         if self._place.witness:
-            raise NotLeader(f"node {self._place.node} is a witness: it leads only until a voter has its log")
+            raise NotLeader(
+                f"node {self._place.node} is a witness and is the leader only until a full voter has its log"
+            )
 
     def _add(self, kind: EntryKind, data: bytes) -> None:
         self._log.append_any([Entry(self._place.term, LogIndex(self._log.last_index + 1), kind, data)])
@@ -179,7 +182,7 @@ class Leadership:
 
     def _reconfigure(self, configuration: Configuration) -> None:
         membership = self._log.membership
-        invariant(membership.index <= self._log.committed, "R14", "two changes of membership at once")
+        invariant(membership.index <= self._log.committed, "R14", "two concurrent membership changes")
         self._add(EntryKind.CONFIGURATION, encode_configuration(configuration))
         self._replication.reconfigured()
         self._replication.broadcast()
@@ -187,10 +190,10 @@ class Leadership:
         if self._transfer is not None and not configuration.may_lead(self._transfer.target):
             self._transfer = None
 
-    # Answers
+    # Replies
 
     def commit(self) -> bool:
-        """Raise the commit index as far as a quorum allows, and do what waited for it. Returns whether it rose."""
+        """Advance the commit index as far as allowed and run dependent steps. Return whether it advanced."""
         if self._lease.forbids_commit:
             return False
         if self._log.committed == self._log.last_index:
@@ -209,14 +212,14 @@ class Leadership:
         return True
 
     def on_append_reply(self, reply: AppendReply) -> None:
-        """A follower took entries, or lacks those before them."""
+        """Handle a follower's acceptance or rejection of an append."""
         if self._replication.on_append_reply(reply) and not self.commit():
             self._replication.send_rest(reply.sender)
         self._hand_over()
         self._ask_to_lead()
 
     def on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
-        """A follower lives, and knows no later term."""
+        """Handle a heartbeat reply, which shows that the follower is alive and has seen no later term."""
         self._replication.on_heartbeat_reply(reply.sender)
         self.reads.answered(reply.sender, reply.round)
         if reply.question:
@@ -230,22 +233,22 @@ class Leadership:
     # Reads
 
     def ask(self, context: ReadContext) -> None:
-        """Somebody wants to read."""
+        """Queue a ReadIndex request."""
         self.reads.ask(context)
 
     def begin_reads(self) -> None:
-        """Ask a quorum for all reads that have gathered; not before this leader knows what is committed."""
+        """Start a confirmation round for the queued reads, once an entry of this term is committed."""
         if self._settled and self.reads.may_begin:
             number = self.reads.begin(self._log.committed)
             self._replication.send_heartbeats(number)
             self._confirm_reads()
 
     def lease_holds(self, now_ns: int) -> bool:
-        """Whether reads need nobody else's word."""
+        """Return whether the leader's lease is valid, so that reads need no quorum confirmation."""
         return self._lease.holds(now_ns)
 
     def _grants(self) -> dict[NodeId, Grant]:
-        """Lend the lease to followers, with this tick's time; not while a successor may be told to wait for nobody."""
+        """Grant follower leases as of this tick, except during a transfer, whose target may not wait for them."""
         if self._granting.is_wanted:
             self._lease.want()
         remaining_ns = self._lease.remaining_ns if self._transfer is None else 0
@@ -266,23 +269,23 @@ class Leadership:
     # Snapshots
 
     def offered(self) -> None:
-        """There is a newer snapshot to give away."""
+        """Note that a newer snapshot is available for followers."""
         self._replication.offered()
 
     def report_snapshot(self, node: NodeId, *, ok: bool) -> None:
-        """The shell has brought a snapshot's content to a follower, or failed to."""
+        """Record whether a snapshot's content was delivered to a follower."""
         self._replication.report_snapshot(node, ok=ok)
 
     def report_unreachable(self, node: NodeId) -> None:
-        """The shell could not send to a follower."""
+        """Record that a message to a follower could not be sent."""
         self._replication.report_unreachable(node)
 
-    # Handing over
+    # Leadership transfer
 
     def transfer(self, target: NodeId) -> None:
-        """Let another voter lead. Raises as RaftNode.transfer()."""
+        """Transfer leadership to another voter. Raises as RaftNode.transfer() does."""
         if not self._log.membership.current.may_lead(target) or target == self._place.node:
-            raise BadRequest(f"node {target} is no other voter that can lead")
+            raise BadRequest(f"cannot transfer leadership to node {target}: it must be another voter and not a witness")
         if self.transferee != target:
             self._transfer = _Transfer(target)
             self._replication.send_rest(target)
@@ -300,9 +303,10 @@ class Leadership:
         self._hand_over()
 
     def _ask_to_lead(self) -> None:
-        """Nothing is added while a transfer is under way, so its target gets there.
+        """Send TimeoutNow once the target has caught up, which it will because proposals are refused.
 
-        Readers get a moment to give back what they were lent: then nobody need be waited for.
+        Lease holders first get a short time to return their leases, so that the successor does not have to wait for
+        them.
         """
         transfer = self._transfer
         if transfer is None or transfer.asked or (self._granting.is_out and transfer.ticks < RECALL_TICKS):
@@ -318,7 +322,7 @@ class Leadership:
         place.outbox.append(TimeoutNow(place.node, target, place.term, gives_up_lease=excuses))
 
     def _hand_over(self) -> None:
-        """A witness leads for one purpose: that a full voter gets its log."""
+        """On a witness, transfer leadership as soon as a full voter has the whole log."""
         if self._place.witness and self._transfer is None:
             target = self._successor()
             if target is not None:
@@ -331,7 +335,7 @@ class Leadership:
             self._send_timeout_now(target)
 
     def _successor(self) -> NodeId | None:
-        """A voter that can lead and has the whole log; rather one that stays."""
+        """Return a voter that can lead and has the whole log, preferring one that is not being removed."""
         current, last = self._log.membership.current, self._log.last_index
         able = [node for node, progress in self.progress.items() if progress.match == last and current.may_lead(node)]
         return min(able, key=lambda node: node not in current.voters, default=None)

@@ -1,12 +1,12 @@
-"""A leader's lease: reads without asking anyone. The log is the lease (LeaseGuard, arXiv 2512.15659).
+"""The leader lease, which allows reads without a quorum round trip (LeaseGuard, arXiv 2512.15659).
 
-An entry that a leader has committed in its term is a lease for `lease_ns` from the entry's making. A later leader has
-that entry in its log, and commits nothing until the lease must be over. Elections know nothing of it. Followers may
-read under it, too: granting.py.
+The log is the lease. An entry that a leader commits in its own term is a lease for `lease_ns` from the entry's
+creation. Any later leader has that entry in its log, and commits nothing until the lease must have expired. Elections
+are unaffected. Followers can also read under the lease: see `dwd.raft.granting`.
 
-Each node has its own clock, which never stops or jumps back and gains or loses at most a tenth on any other; it comes
-in with ticks, and no two clocks need to agree. So whoever holds a lease counts from before the making of the entry,
-and whoever waits counts a tenth longer, from behind its arrival.
+Each node has its own clock, supplied with ticks. It never stops or goes backward, and drifts by at most 10% relative to
+any other; clocks need not be synchronized. The holder therefore measures the lease from a time before the entry's
+creation, and a waiting node measures 10% longer from a time after the entry's arrival.
 """
 
 from collections import deque
@@ -14,42 +14,42 @@ from typing import Final
 
 from dwd.model.ids import LogIndex
 
-DRIFT_TENTHS: Final = 1  # how much two clocks may part in a time of ten tenths
-_MARKS_MAX: Final = 256  # coarser beyond: an entry counts as made when one before it was
+DRIFT_TENTHS: Final = 1  # the maximum relative drift between two clocks, in tenths
+_MARKS_MAX: Final = 256  # beyond this, marks are merged and an entry is dated as early as a preceding one
 
 
 class LeaseClock:
-    """A node's clock, and when it last took anything that may be somebody's lease."""
+    """A node's clock, and the time when it last accepted an entry that may be another node's lease."""
 
     def __init__(self, lease_ns: int) -> None:
         self.lease_ns = lease_ns
         self.now = 0
         self._took_at = 0
-        self._took_since_tick = True  # what came before the restart may have come just now
+        self._took_since_tick = True  # entries from before a restart may have arrived only just now
         self._lent_until = 0
 
     def tick(self, now_ns: int) -> None:
-        """The time is at least this."""
+        """Advance the clock to `now_ns`, unless it is already later."""
         self.now = max(self.now, now_ns)
         if self._took_since_tick:
             self._took_at, self._took_since_tick = self.now, False
 
     @property
     def is_awaited(self) -> bool:
-        """Whether the next tick says when something was taken: the later it comes, the longer a new leader waits."""
+        """Whether the next tick will timestamp an accepted entry. Delaying it makes a new leader wait longer."""
         return self.lease_ns > 0 and self._took_since_tick
 
     def took(self) -> None:
-        """Entries of a leader have come, later than the last tick and earlier than the next."""
+        """Record that entries from a leader arrived between the last tick and the next."""
         self._took_since_tick = True
 
     def lent(self, until: int) -> None:
-        """This node, as a leader, has let followers read until then: that binds it in later terms, too."""
+        """Record that this node granted follower leases until `until`, which binds it in later terms too."""
         self._lent_until = max(self._lent_until, until)
 
     @property
     def another_may_hold_one(self) -> bool:
-        """Whether a leader of an earlier term, or a follower that it let, may still serve reads."""
+        """Whether an earlier leader, or a follower with a lease from it, may still be serving reads."""
         if self.now <= self._lent_until:
             return True
         waited_tenths = (self.now - self._took_at) * 10
@@ -57,13 +57,14 @@ class LeaseClock:
 
 
 class Lease:
-    """The lease of one leader's term."""
+    """The leader's lease for one term."""
 
     def __init__(self, clock: LeaseClock, *, excused: bool) -> None:
-        """`excused`: the leader before gave up its lease for this one."""
+        """Start without a lease. `excused` means that the previous leader gave up its lease for this one."""
         self._clock = clock
-        self._over = excused or clock.lease_ns == 0  # the leases of others
-        self._made: deque[tuple[LogIndex, int]] = deque()  # entries up to the index were made at the time or later
+        self._over = excused or clock.lease_ns == 0  # whether all earlier leases have expired
+        # (index, time): entries up to the index were created no earlier
+        self._made: deque[tuple[LogIndex, int]] = deque()
         self._marked = LogIndex(0)
         self._last_tick = clock.now
         self._from: int | None = None
@@ -72,13 +73,13 @@ class Lease:
 
     @property
     def forbids_commit(self) -> bool:
-        """Whether another's lease may still be good: then nothing new may count."""
+        """Whether an earlier lease may still be valid, in which case nothing new may be committed."""
         if not self._over:
             self._over = not self._clock.another_may_hold_one
         return not self._over
 
     def tick(self, last_index: LogIndex) -> None:
-        """Time passed; entries up to here were made before."""
+        """Record on a tick that the entries up to `last_index` were created before now."""
         if self._clock.lease_ns == 0:
             return
         if last_index > self._marked:
@@ -90,7 +91,7 @@ class Lease:
         self._last_tick = self._clock.now
 
     def committed(self, index: LogIndex) -> None:
-        """An entry of this term counts: it is a lease from its making."""
+        """Renew the lease from the creation time of a newly committed entry of this term."""
         if self._clock.lease_ns == 0:
             return
         while self._made and self._made[0][0] < index:
@@ -98,7 +99,7 @@ class Lease:
         self._from = self._made[0][1] if self._made else self._last_tick
 
     def holds(self, now_ns: int) -> bool:
-        """Whether this leader may serve reads by itself at this time."""
+        """Return whether the leader may serve reads locally at this time."""
         self._asked = True
         if self._from is None or self._given_up:
             return False
@@ -106,26 +107,26 @@ class Lease:
 
     @property
     def remaining_ns(self) -> int:
-        """How much is left of it at the last tick."""
+        """The remaining lease time in nanoseconds, as of the last tick."""
         if self._from is None or self._given_up:
             return 0
         return max(0, self._from + self._clock.lease_ns - self._clock.now)
 
     def want(self) -> None:
-        """Somebody reads under it."""
+        """Record demand for the lease."""
         self._asked = True
 
     @property
     def is_wanted(self) -> bool:
-        """Whether somebody has read under it since the last tick."""
+        """Whether there has been demand for the lease since the last tick."""
         return self._asked
 
     def give_up(self) -> None:
-        """Serve no read from it any more in this term."""
+        """Give up the lease for the rest of this term."""
         self._given_up = True
 
     def wants_renewal(self) -> bool:
-        """Whether somebody reads, and half of the lease is over: a new entry renews it."""
+        """Return whether the lease is in demand and half expired, so that a new entry should renew it."""
         asked, self._asked = self._asked, False
         if not asked or self._from is None or self._given_up:
             return False

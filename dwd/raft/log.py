@@ -1,7 +1,8 @@
-"""The log in memory: every entry that may still be needed, and how far it is written, committed and applied.
+"""The in-memory Raft log: the entries that may still be needed, and the written, commit and applied indexes.
 
-base <= applied <= committed <= last, applied <= written <= last. The entry at `base` is remembered by its term only.
-What a configuration entry says is in force as long as it is in here: the log tells the membership.
+The indexes satisfy base <= applied <= committed <= last and applied <= written <= last. Only the term of the entry at
+`base` is kept. A configuration entry is in effect as soon as it is in the log, so the log keeps the membership up to
+date.
 """
 
 from collections.abc import Sequence
@@ -14,16 +15,16 @@ from dwd.raft.membership import Membership
 from dwd.raft.record import Recovery
 from dwd.raft.types import Entry, Manifest
 
-ENTRY_OVERHEAD_BYTES: Final = 32  # of an encoded entry, at most, beside its data
+ENTRY_OVERHEAD_BYTES: Final = 32  # the maximum size of an encoded entry, excluding its data
 
 
 class RaftLog:
-    """Entries behind `base`, of which those up to `written` are in the WAL."""
+    """The entries after `base`. Those up to `written` are in the WAL."""
 
     def __init__(self, recovery: Recovery, membership: Membership, applied: LogIndex) -> None:
-        """Begin with what the WAL held; the state store has applied the entries up to `applied`."""
+        """Start from the recovered WAL. The state store has applied the entries up to `applied`."""
         self.membership = membership
-        self.offered: Manifest | None = None  # the newest snapshot that this node can give away
+        self.offered: Manifest | None = None  # the newest snapshot that this node can send to followers
         self._base_index = recovery.base_index
         self._base_term = recovery.base_term
         self._entries = recovery.entries
@@ -35,7 +36,7 @@ class RaftLog:
 
     @property
     def base_index(self) -> LogIndex:
-        """The last index whose entry is gone."""
+        """The index of the last entry that was compacted away."""
         return self._base_index
 
     @property
@@ -49,14 +50,14 @@ class RaftLog:
         return self._entries[-1].term if self._entries else self._base_term
 
     def term(self, index: LogIndex) -> Term | None:
-        """The term of the entry at an index, or None if there is no such entry (any more)."""
+        """Return the term of the entry at an index, or None if it is compacted or does not exist."""
         at = index - self._base_index
         if at == 0:
             return self._base_term
         return self._entries[at - 1].term if 0 < at <= len(self._entries) else None
 
     def slice(self, first: int, last: int, bytes_max: int) -> list[Entry]:
-        """Entries [first, last], cut off when they exceed bytes_max; always one if there is one."""
+        """Return entries [first, last], limited to `bytes_max` but at least one if the range is not empty."""
         if first > last:
             return []
         found = self._entries[first - self._base_index - 1 : last - self._base_index]
@@ -68,19 +69,19 @@ class RaftLog:
         return found
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add commands at the end: what a leader does."""
-        invariant(not entries or entries[0].index == self.last_index + 1, "R3", "entries are consecutive")
+        """Append commands, as the leader does."""
+        invariant(not entries or entries[0].index == self.last_index + 1, "R3", "entries must be consecutive")
         self._entries.extend(entries)
 
     def append_any(self, entries: Sequence[Entry]) -> None:
-        """Add entries at the end, among which may be configurations."""
+        """Append entries that may include configuration changes."""
         self.append(entries)
         self.membership.took(entries)
 
     def accept(self, previous_index: LogIndex, previous_term: Term, entries: Sequence[Entry]) -> LogIndex | None:
-        """Take a leader's entries, replacing what conflicts: what a follower does.
+        """Accept the leader's entries on a follower, replacing any that conflict.
 
-        Returns the last index that is now known to equal the leader's, or None if the previous entry differs.
+        Return the last index known to match the leader's log, or None if the previous entry does not match.
         """
         if self.term(previous_index) != previous_term:
             return None
@@ -93,38 +94,38 @@ class RaftLog:
         return LogIndex(previous_index + len(entries))
 
     def last_not_after(self, index: LogIndex, term: Term) -> tuple[LogIndex, Term]:
-        """The last entry at or before `index` whose term is at most `term`: the first that can still agree."""
+        """Return the last entry at or before `index` with a term of at most `term`: the last possible match."""
         at = min(index, self.last_index)
         while at > self._base_index and self._entries[at - self._base_index - 1].term > term:
             at = LogIndex(at - 1)
         return at, self.term(at) or Term(0)
 
     def commit_to(self, index: LogIndex) -> None:
-        """Raise the commit index; it never falls."""
+        """Advance the commit index. It never decreases."""
         if index > self.committed:
             invariant(index <= self.last_index, "R4", f"commit {index} of {self.last_index}")
             self.committed = index
 
     def written_to(self, entry: Entry) -> None:
-        """All entries up to this one are in the WAL, unless it has been replaced since."""
+        """Record that the WAL holds all entries up to this one, unless it has since been replaced."""
         if entry.index > self.written and self.term(entry.index) == entry.term:
             self.written = entry.index
 
     def applied_to(self, index: LogIndex) -> None:
-        """The state store has all entries up to here."""
+        """Record that the state store has applied all entries up to `index`."""
         invariant(index <= min(self.committed, self.written), "R5", (index, self.committed, self.written))
         self.applied = max(self.applied, index)
 
     def unwritten(self, bytes_max: int) -> list[Entry]:
-        """The next entries for the WAL."""
+        """Return the next entries to write to the WAL."""
         return self.slice(self.written + 1, self.last_index, bytes_max)
 
     def unapplied(self, bytes_max: int) -> list[Entry]:
-        """The next entries for the state store: committed, and in our own WAL."""
+        """Return the next entries to apply: those that are committed and in the local WAL."""
         return self.slice(self.applied + 1, min(self.committed, self.written), bytes_max)
 
     def restore(self, manifest: Manifest) -> None:
-        """A snapshot takes the place of all that is here."""
+        """Replace the entire log with a snapshot."""
         invariant(manifest.index > self.committed, "R16", (manifest.index, self.committed))
         self._base_index, self._base_term, self._entries = manifest.index, manifest.term, []
         self.written = self.committed = self.applied = manifest.index

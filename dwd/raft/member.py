@@ -1,6 +1,6 @@
-"""A node's part in its group, by terms: it follows, stands for election, or leads. Messages and time go in.
+"""A node's role transitions between follower, candidate and leader, driven by messages and ticks.
 
-Messages to others gather in `messages` and answers to reads in `answers`; node.py gives them to the shell.
+Outgoing messages accumulate in `messages` and read results in `answers`. `dwd.raft.node` passes them to the caller.
 """
 
 from collections.abc import Callable
@@ -37,42 +37,43 @@ from dwd.raft.types import (
 
 
 class Role(Enum):
-    """What a node is in its term."""
+    """A node's role in its current term."""
 
     FOLLOWER = "follower"
-    PRE_CANDIDATE = "pre-candidate"  # asks whether it could win, and changes nobody's term by asking
+    PRE_CANDIDATE = "pre-candidate"  # checks whether it could win, without changing any node's term
     CANDIDATE = "candidate"
     LEADER = "leader"
 
 
 @attrs.frozen
 class Group:
-    """Who this node is, and with whom.
+    """A node's identity and its group's settings.
 
-    `voters`: with whom the group was made, whatever became of them; None for a node that joins a group later.
+    `voters` holds the group's initial voters, regardless of later changes. It is None for a node that joins an existing
+    group.
     """
 
     node: NodeId
     voters: Voters | None
-    witness: bool = attrs.field(default=False, kw_only=True)  # votes, and leads only to hand its log over
-    patience: int = attrs.field(default=0, kw_only=True)  # election time-outs that others are given to stand first
-    lease_ns: int = attrs.field(default=0, kw_only=True)  # one value for all members, always; 0: there are no leases
+    witness: bool = attrs.field(default=False, kw_only=True)  # votes, and leads only to pass on its log
+    patience: int = attrs.field(default=0, kw_only=True)  # extra election timeouts, to let others run first
+    lease_ns: int = attrs.field(default=0, kw_only=True)  # must always be equal on all members; 0 disables leases
 
 
 class Member:
-    """What a node is in the term that it is in."""
+    """A node's role and state in its current term."""
 
     def __init__(
         self, group: Group, hard_state: HardState, log: RaftLog, draw: Callable[[int], int], incarnation: int
     ) -> None:
-        """Begin as a follower of nobody. `incarnation` is drawn at each start."""
+        """Start as a follower with no known leader. `incarnation` is chosen randomly at each start."""
         self._id = group.node
         self._group = group
         self._log = log
         self._membership = log.membership
         self.elections = Elections(group.node, hard_state, group.patience + group.witness, draw)
         self._clock = LeaseClock(group.lease_ns)
-        self._excused_term = Term(0)  # in which no lease of others needs to be waited for
+        self._excused_term = Term(0)  # the term in which this node need not wait for earlier leases
         self.role = Role.FOLLOWER
         self.leader = NOBODY
         self.recovering = hard_state.recovering
@@ -85,21 +86,21 @@ class Member:
 
     @property
     def term(self) -> Term:
-        """The latest term it has seen."""
+        """The latest term that this node has seen."""
         return self.elections.term
 
     def leading(self) -> Leadership:
-        """Its office.
+        """Return the leader state.
 
         Raises:
-            NotLeader: another node leads, or none.
+            NotLeader: this node is not the leader.
         """
         if self.leadership is None:
-            raise NotLeader(f"node {self._id} does not lead; node {self.leader} does, as far as it knows")
+            raise NotLeader(f"node {self._id} is not the leader; the last known leader is node {self.leader}")
         return self.leadership
 
     def tick(self, now_ns: int) -> None:
-        """A unit of time has passed."""
+        """Advance by one tick."""
         self._clock.tick(now_ns)
         self._granted.tick()
         due = self.elections.tick()
@@ -112,7 +113,7 @@ class Member:
 
     @property
     def idle_ticks(self) -> int:
-        """As RaftNode.idle_ticks."""
+        """The number of upcoming ticks that will have no effect. See RaftNode.idle_ticks."""
         if self.leadership is not None:
             return self.leadership.idle_ticks
         if self.leader == NOBODY or self._granted.is_wanted or self._membership.alone or self._clock.is_awaited:
@@ -120,10 +121,10 @@ class Member:
         return self.elections.idle_ticks
 
     def lease_read(self, now_ns: int) -> LogIndex | None:
-        """As RaftNode.lease_read().
+        """Implement RaftNode.lease_read().
 
-        A follower that is lent the lease has everything that counts, but not only that: what may not count yet could
-        be asked for elsewhere, and would be waited for here.
+        A follower with a lease has every committed entry, but may also have uncommitted ones. It serves the read only
+        if its whole log is applied; otherwise the read would have to wait here, and can ask the leader instead.
         """
         if self.leadership is not None:
             return self._log.committed if self.leadership.lease_holds(now_ns) else None
@@ -134,15 +135,15 @@ class Member:
         return index if index <= self._log.applied else None
 
     def wrote(self) -> None:
-        """More of the log is on this node's disk."""
-        if not self.following.is_restoring:  # else the log is that of a snapshot which is on no disk yet
+        """Handle the completion of a log write."""
+        if not self.following.is_restoring:  # otherwise the log comes from a snapshot that is not yet on disk
             self._see_whether_recovered()
         if self.leadership is not None:
             self.leadership.commit()
             self._heed_resignation()
 
     def _see_whether_recovered(self) -> None:
-        """An entry of such a term stands behind all that was acknowledged before: see recovering.py."""
+        """End recovery once an entry of the recovery term or later is on disk (dwd.raft.recovering)."""
         if not self.recovering:
             return
         last = self._log.term(self._log.written)
@@ -151,7 +152,7 @@ class Member:
         self._membership.recovers(self.recovering != 0)
 
     def step(self, message: Message) -> None:
-        """A message to this node has arrived."""
+        """Process an incoming message."""
         if message.term > self.term:
             if self._ignores_for_its_leader(message):
                 return
@@ -165,7 +166,7 @@ class Member:
         self._heed_resignation()
 
     def _stand(self) -> None:
-        """Ask for votes; first only whether they would be given, so that a hopeless node disturbs nobody."""
+        """Start an election with a pre-vote, so that a node that cannot win does not disrupt the group."""
         self.leader = NOBODY
         self.elections.start_timer()
         if not self._may_stand:
@@ -178,7 +179,10 @@ class Member:
 
     @property
     def _may_stand(self) -> bool:
-        """A voter, or one that is removed by an entry that may not count yet: perhaps nobody else has that entry."""
+        """Whether this node may run for election.
+
+        A voter may. So may a node whose removal is not yet committed, because it may be the only one with that entry.
+        """
         if self.recovering:
             return False
         membership = self._membership
@@ -217,13 +221,13 @@ class Member:
             self._become_follower(self.term, NOBODY)
 
     def _ignores_for_its_leader(self, message: Message) -> bool:
-        """Whether a vote is asked while the leader is well: then nobody gets one, and no term changes."""
+        """Return whether to ignore a vote request, without changing the term, because the leader is healthy."""
         if not isinstance(message, VoteRequest) or message.forced or self.leader == NOBODY:
             return False
         return self.leader == self._id or self.elections.trusting
 
     def _answer_the_past(self, message: Message) -> None:
-        """Tell a node of an older term that time has moved on, where silence would leave it stuck."""
+        """Reply with the current term to a message from an older one, where the sender would be stuck."""
         if isinstance(message, Append | Heartbeat | InstallSnapshot):
             reply = AppendReply(self._id, message.sender, self.term, False, LogIndex(0), LogIndex(0), Term(0))  # noqa: FBT003
             self.messages.append(reply)
@@ -270,20 +274,22 @@ class Member:
                 pass
 
     def _on_timeout_now(self, message: TimeoutNow) -> None:
-        """The leader hands over: stand at once, without asking whether it would do."""
+        """Start an election immediately, without a pre-vote, for a leadership transfer."""
         if self.leadership is None and not self._group.witness and self._may_stand:
             if message.gives_up_lease:
                 self._excused_term = Term(self.term + 1)
             self._stand_for_real(forced=True)
 
     def _follow(self, leader: NodeId) -> None:
-        invariant(self.role is not Role.LEADER, "R13", f"nodes {self._id} and {leader} lead in term {self.term}")
+        invariant(
+            self.role is not Role.LEADER, "R13", f"nodes {self._id} and {leader} are both leaders in term {self.term}"
+        )
         self.role = Role.FOLLOWER
         self.leader = leader
         self.elections.heard_leader()
 
     def _on_reply(self, message: AppendReply | HeartbeatReply | ReadRequest) -> None:
-        """Only a leader takes answers, and only from its members; others no longer ask for what they answer."""
+        """Pass a reply or read request to the leader role. Ignore it on a non-leader or from a non-member."""
         leadership = self.leadership
         if leadership is None or message.sender not in leadership.progress:
             return
@@ -297,7 +303,7 @@ class Member:
 
 
 def _is_hypothetical(message: Message) -> bool:
-    """Whether the message's term is one that nobody is in yet."""
+    """Return whether the message carries a pre-vote term, which no node has entered yet."""
     if isinstance(message, VoteReply):
         return message.pre and message.granted
     return isinstance(message, VoteRequest) and message.pre

@@ -1,7 +1,7 @@
-"""Which configuration is in force: the last one in the log, committed or not (docs/adr/0005-membership.md).
+"""The effective configuration: the last one in the log, whether committed or not (ADR 5).
 
-It changes when an entry is appended and changes back when one is truncated, so all that must still be known is kept:
-the configuration at the start of the log in memory, and all behind it.
+It changes when a configuration entry is appended and reverts when that entry is truncated. The configuration at the
+start of the in-memory log and all later ones are therefore kept.
 """
 
 from collections.abc import Iterable
@@ -12,14 +12,14 @@ from dwd.raft.configuration import Configuration, Placed, decode_configuration
 from dwd.raft.quorum import Voters
 from dwd.raft.types import Entry, EntryKind
 
-NOBODY_YET = Configuration()  # of a node that has joined and was told nothing so far
+NOBODY_YET = Configuration()  # the configuration of a new node that has not received one yet
 
 
 class Membership:
     """The configurations in a node's log."""
 
     def __init__(self, node: NodeId, placed: list[Placed]) -> None:
-        """Begin with those that the log holds, in its order, the first from its start or before."""
+        """Start with the log's configurations, in order. The first must be in effect at the log's start."""
         invariant(bool(placed), "R15", "a log without a configuration")
         self._node = node
         self._placed = placed
@@ -27,12 +27,12 @@ class Membership:
         self._settle()
 
     def recovers(self, recovering: bool) -> None:  # noqa: FBT001
-        """Whether what the log says of the members may be old, because its end is lost."""
+        """Set whether the node is recovering, in which case the log's configuration may be outdated."""
         self._recovering = recovering
         self._settle()
 
     def _settle(self) -> None:
-        """Work out what is asked all the time."""
+        """Precompute the frequently used attributes."""
         last = self._placed[-1]
         self.index = last.index
         self.current: Configuration = last.configuration
@@ -41,22 +41,22 @@ class Membership:
 
     @property
     def quorum(self) -> Voters:
-        """Who decides now."""
+        """The current voter sets."""
         return self.current.quorum
 
     def at(self, index: LogIndex) -> Configuration:
-        """The configuration as of an entry."""
+        """Return the configuration in effect at an index."""
         for placed in reversed(self._placed):
             if placed.index <= index:
                 return placed.configuration
         return self._placed[0].configuration
 
     def since(self, index: LogIndex) -> tuple[Placed, ...]:
-        """The configuration as of an entry and all behind it."""
+        """Return the configuration in effect at an index and all later ones."""
         return tuple(self._placed[self._before(index) :])
 
     def took(self, entries: Iterable[Entry]) -> None:
-        """Entries were appended."""
+        """Record any configurations among newly appended entries."""
         wanted = EntryKind.CONFIGURATION
         found = [entry for entry in entries if entry.kind is wanted]
         if found:
@@ -64,7 +64,7 @@ class Membership:
             self._settle()
 
     def truncated(self, index: LogIndex) -> None:
-        """The entries from `index` on are gone."""
+        """Discard the configurations from `index` on, after the log was truncated there."""
         if self.index >= index:
             while self._placed and self._placed[-1].index >= index:
                 self._placed.pop()
@@ -72,16 +72,16 @@ class Membership:
             self._settle()
 
     def compacted(self, index: LogIndex) -> None:
-        """The entries up to `index` have left memory, and are committed."""
+        """Discard superseded configurations after the committed entries up to `index` were compacted."""
         del self._placed[: self._before(index)]
 
     def restored(self, placed: Placed) -> None:
-        """A snapshot took the place of the log."""
+        """Reset to the configuration of a snapshot that replaced the log."""
         self._placed = [placed]
         self._settle()
 
     def _before(self, index: LogIndex) -> int:
-        """Where the configuration as of an entry stands."""
+        """Return the list position of the configuration in effect at an index."""
         at = len(self._placed) - 1
         while at > 0 and self._placed[at].index > index:
             at -= 1

@@ -1,36 +1,36 @@
-"""Ticks that would do nothing pass together: whoever drives a node sleeps through them.
+"""Tick coalescing, which lets the caller sleep through ticks that would have no effect.
 
-Rules: the node is told of ticks that are over before anything else comes in, for what comes begins waits anew. After
-each thing that is done the nap is cut short, if a tick is no idle one any more. Times are those of one clock that never
-goes back, in any unit.
+The node must be given all elapsed ticks before any other input, because input restarts its timers. After each
+operation, the sleep must be shortened if one of the skipped ticks is no longer idle. Times come from a single monotonic
+clock, in any unit.
 """
 
 
 class Nap:
-    """From one tick that may do something to the next."""
+    """The sleep from one tick that may have an effect to the next."""
 
     def __init__(self, tick: float) -> None:
-        """`tick`: how long one is."""
+        """Create a schedule whose tick interval is `tick`."""
         self._tick = tick
-        self._told = 0.0  # the node knows of all ticks up to this time
-        self._ahead = 0  # ticks from then until the nap ends; 0: there is none
+        self._told = 0.0  # the node has been given all ticks up to this time
+        self._ahead = 0  # ticks from then until the sleep ends; 0 if not sleeping
 
     @property
     def ends(self) -> float:
-        """When to wake."""
+        """The time at which to wake up."""
         return self._told + self._ahead * self._tick
 
     @property
     def is_long(self) -> bool:
-        """Whether more than one tick passes in it."""
+        """Whether the sleep spans more than one tick."""
         return self._ahead > 1
 
     def begin(self, now: float, idle: int) -> None:
-        """So many ticks do nothing; the one behind them may."""
+        """Start sleeping through `idle` ticks, until the tick that follows them."""
         self._told, self._ahead = now, idle + 1
 
     def passed(self, now: float) -> int:
-        """How many ticks are over of which the node is to be told now. The last is left to end()."""
+        """Return the number of elapsed ticks to give the node now. The final tick is left to end()."""
         passed = min(self._ahead - 1, int((now - self._told) / self._tick))
         if passed <= 0:
             return 0
@@ -39,20 +39,20 @@ class Nap:
         return passed
 
     def shorten(self, idle: int) -> bool:
-        """Only so many of the next ticks do nothing now. Returns whether to wake sooner."""
+        """Reduce the number of idle ticks to `idle`. Return whether the wake-up time moved earlier."""
         if self._ahead <= idle + 1:
             return False
         self._ahead = idle + 1
         return True
 
     def lengthen(self, now: float, idle: int) -> bool:
-        """So many of the next ticks do nothing now: a leader was heard. Returns whether to wake later."""
+        """Raise the number of idle ticks after hearing from the leader. Return whether to wake up later."""
         if now >= self.ends or self._ahead >= idle + 1:
-            return False  # who is being woken would tell of ticks that are not over
+            return False  # a sleeper that is already waking would report ticks that have not elapsed
         self._ahead = idle + 1
         return True
 
     def end(self) -> int:
-        """The time has come: of how many ticks the node is to be told."""
+        """End the sleep, and return the number of ticks to give the node."""
         ahead, self._ahead = self._ahead, 0
         return ahead

@@ -1,25 +1,29 @@
-"""One member of a Raft group, as a machine: `tick`, `step` and `propose` go in, `Ready` comes out.
+"""One member of a Raft group, as a state machine: `tick`, `step` and `propose` go in, `Ready` comes out.
 
-The shell's loop, for every turn:
+The caller runs this loop after every input:
 
     while (ready := node.ready()) is not None:
-        ...do what Ready says, in its order...
+        ...carry out the Ready, in the order that it documents...
         node.advance(ready)
 
-At most one Ready is outstanding; ticks, messages and proposals may come in meanwhile and gather for the next. Only what
-urgent() gives may leave before: a disk that takes its time is no reason to miss a node that lives.
+At most one Ready is outstanding. Ticks, messages and proposals may arrive in the meantime, and accumulate for the next
+one. Only the messages from urgent() may be sent earlier, so that a slow disk does not make a live node appear dead.
 
-Who is heard. Requests are heard from anyone, for a new member knows nobody; only members' answers count. Ids are never
-given twice: whoever lost its disk joins anew, under a new one.
+Membership. Requests are accepted from any node, because a new member does not know the others yet. Only replies from
+members are counted. Node IDs are never reused: a node that has lost its disk rejoins under a new ID.
 
-Durability. In a group of several voters an entry counts only when it is on stable storage: others rely on this
-node's word after a power cut. So every record with entries must be synced before messages leave or advance() is
-called. In a group of one nobody relies on it but this machine's own users, whom POSIX promises only what they
-fsynced; a power cut takes their mounts with it. There an entry counts once it is in the file (it survives the death
-of the process), and `must_sync` is False: whoever promises durability (fsync, O_SYNC, a flush of the state store)
-calls Wal.sync() first. What a power cut may then take is a suffix of the log that nobody was promised. Three rules
-follow for the shell: sync the WAL before the state store makes entries durable, or the store is ahead of the log;
-sync before answering a durability barrier; a change of term or vote is always synced, in a group of one too.
+Durability. In a group with several voters, an entry is committed only once it is on stable storage, because other nodes
+rely on this node's acknowledgment after a power failure. Every record with entries must therefore be synced before
+messages are sent or advance() is called.
+
+In a single-node group, only local users rely on the log. POSIX guarantees them only what they have fsynced, and a power
+failure also ends their mounts. An entry is then committed once it is written to the file, where it survives a process
+crash, and `must_sync` is False. Any code that promises durability (fsync, O_SYNC, a state store flush) calls Wal.sync()
+first, so a power failure can lose only a suffix of the log that was never promised to be durable. The caller must:
+
+- sync the WAL before the state store makes entries durable, or the store would be ahead of the log;
+- sync before replying to a durability barrier;
+- always sync a change of term or vote, even in a single-node group.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -52,23 +56,23 @@ from dwd.raft.types import (
 
 __all__ = ["APPLY_BYTES_MAX", "WRITE_BYTES_MAX", "Group", "RaftNode", "Role"]
 
-WRITE_BYTES_MAX: Final = 4 * MIB  # of one Ready: the rest comes with the next
-APPLY_BYTES_MAX: Final = 4 * MIB  # of one Ready: the rest comes with the next
-INCARNATIONS: Final = 1 << 62  # of which a node draws one at each start
+WRITE_BYTES_MAX: Final = 4 * MIB  # per Ready; the rest follows in the next one
+APPLY_BYTES_MAX: Final = 4 * MIB  # per Ready; the rest follows in the next one
+INCARNATIONS: Final = 1 << 62  # the range from which a node draws a random incarnation at each start
 
-invariant(APPEND_BYTES_MAX <= WRITE_BYTES_MAX, "R9", "what a message brings must fit in a record")
+invariant(APPEND_BYTES_MAX <= WRITE_BYTES_MAX, "R9", "the entries of one message must fit in one record")
 
 
 class RaftNode:
-    """A member of a group. Not for use by several threads."""
+    """A member of a Raft group. Not thread-safe."""
 
     def __init__(self, group: Group, recovery: Recovery, applied: LogIndex, draw: Callable[[int], int]) -> None:
-        """Begin as a follower with what the WAL gave back and what the state store has applied.
+        """Start as a follower, from the recovered WAL and the state store's applied index.
 
-        `draw(n)` gives a number in [0, n) by chance.
+        `draw(n)` must return a random number in [0, n).
 
         Raises:
-            CorruptWal: log and state store do not belong together.
+            CorruptWal: the log and the state store do not match.
         """
         recovery.check_applied(applied)
         self._id = group.node
@@ -80,120 +84,123 @@ class RaftNode:
         self._member = Member(group, recovery.hard_state, self._log, draw, self._incarnation)
         self._elections = self._member.elections
         self._written_promise = self._promise
-        self._silent_until = LogIndex(0)  # what was counted without a sync, when there were no others, must be synced
+        # send nothing until this index is synced: entries committed while alone were not
+        self._silent_until = LogIndex(0)
         self._read_number = 0
-        self._reading: ReadContext | None = None  # asked since the last Ready
+        self._reading: ReadContext | None = None  # the read request made since the last Ready
         self._outstanding: Ready | None = None
 
     @property
     def id(self) -> NodeId:
-        """This node."""
+        """This node's ID."""
         return self._id
 
     @property
     def role(self) -> Role:
-        """What it is now."""
+        """The node's current role."""
         return self._member.role
 
     @property
     def term(self) -> Term:
-        """The latest term it has seen."""
+        """The latest term that this node has seen."""
         return self._elections.term
 
     @property
     def vote(self) -> NodeId:
-        """Who has its vote in this term, or NOBODY."""
+        """The node that this one voted for in the current term, or NOBODY."""
         return self._elections.vote
 
     @property
     def recovering(self) -> Term:
-        """It gives no vote before its log has an entry of this term or a later one; 0: it does."""
+        """The term that the log must reach before this node votes again, or 0 if it is not recovering."""
         return self._member.recovering
 
     @property
     def _promise(self) -> tuple[Term, NodeId, Term]:
-        """What must be on the disk before anything else is said."""
+        """The state that must be on disk before any further message is sent."""
         return self._elections.term, self._elections.vote, self._member.recovering
 
     @property
     def leader(self) -> NodeId:
-        """Who leads, as far as this node knows, or NOBODY."""
+        """The leader as far as this node knows, or NOBODY."""
         return self._member.leader
 
     @property
     def log(self) -> RaftLog:
-        """The log, for reading its cursors."""
+        """The log, for reading its indexes."""
         return self._log
 
     @property
     def is_witness(self) -> bool:
-        """Whether it leads only to hand its log over."""
+        """Whether this node is a witness, which becomes leader only to pass its log to a full voter."""
         return self._group.witness
 
     @property
     def configuration(self) -> Configuration:
-        """The members, by the last word in its log."""
+        """The latest configuration in the log, whether committed or not."""
         return self._membership.current
 
     def configuration_at(self, index: LogIndex) -> Configuration:
-        """The members as of an entry: what a snapshot's manifest says."""
+        """Return the configuration in effect at an index, for use in a snapshot manifest."""
         return self._membership.at(index)
 
     @property
     def progress(self) -> Mapping[NodeId, Progress]:
-        """What a leader knows of each follower, for reading; nothing on other nodes."""
+        """The replication progress of each follower, read-only. Empty unless this node is the leader."""
         leadership = self._member.leadership
         return leadership.progress if leadership is not None else {}
 
     @property
     def transferee(self) -> NodeId | None:
-        """To whom this leader is handing over."""
+        """The target of the leadership transfer in progress, if any."""
         leadership = self._member.leadership
         return leadership.transferee if leadership is not None else None
 
     @property
     def snapshot_wanted(self) -> bool:
-        """Whether a follower waits for a snapshot newer than the one that was offered.
+        """Whether a follower needs a newer snapshot than the one that was offered.
 
-        One is taken while the shell has applied exactly what `log.applied` says: between step() and the Ready that
-        installs another's snapshot it has not.
+        Take a snapshot only while the applied state is exactly at `log.applied`. That is not the case between step()
+        and the Ready that installs a received snapshot.
         """
         leadership = self._member.leadership
         return leadership is not None and leadership.snapshot_wanted
 
     def tick(self, now_ns: int = 0) -> None:
-        """A unit of time has passed. `now_ns` is this node's own clock (see lease.py), if there are leases."""
+        """Advance by one tick. `now_ns` is the local clock, needed if leases are enabled (dwd.raft.lease)."""
         self._member.tick(now_ns)
 
     @property
     def idle_ticks(self) -> int:
-        """How many of the next ticks will do nothing but pass, unless something else comes in meanwhile.
+        """The number of upcoming ticks that will have no effect, unless other input arrives first.
 
-        A shell need not wake for them: it may tell of several when they are over, but before what comes in then.
+        The caller need not wake up for them. It may deliver several at once after they have elapsed, but must do so
+        before any other input.
         """
         return self._member.idle_ticks
 
     def propose(self, payloads: Sequence[bytes], awaited_by: Collection[NodeId] | None = None) -> LogIndex:
-        """Add commands to the log and return the index of the last. They count when they come back as committed.
+        """Append commands to the log and return the last index.
 
-        The followers `awaited_by` (None: all) are told at once that they count, others up to a tick later.
+        They take effect when they appear in Ready.committed. The followers in `awaited_by` (all, if None) are notified
+        of the commit immediately, and the others up to one tick later.
 
         Raises:
-            NotLeader: another node leads or is about to, or none.
-            Overloaded: too much is not yet applied.
+            NotLeader: this node is not the leader, or is transferring leadership.
+            Overloaded: too many proposals are not yet applied.
         """
         return self._member.leading().propose(payloads, awaited_by)
 
     def propose_change(self, changes: Sequence[MemberChange]) -> LogIndex:
-        """Begin a change of membership and return its first entry's index.
+        """Begin a membership change and return the index of its first entry.
 
-        It is done when a configuration that is not joint is committed; the leader sees to that by itself.
+        The change is complete when a non-joint configuration is committed, which the leader arranges automatically.
 
         Raises:
-            NotLeader: another node leads or is about to, or none.
-            Overloaded: another change is under way, or this leader is so new that it cannot know. Ask again.
-            BadRequest: the changes make no sense together, or here.
-            NotSafe: the group could not work afterwards.
+            NotLeader: this node is not the leader, or is transferring leadership.
+            Overloaded: another change is in progress, or the leader is too new to know. Retry later.
+            BadRequest: the changes conflict with each other or with the current configuration.
+            NotSafe: the resulting group could not operate.
         """
         was_alone = self._membership.alone
         index = self._member.leading().propose_change(changes)
@@ -202,75 +209,75 @@ class RaftNode:
         return index
 
     def transfer(self, target: NodeId) -> None:
-        """Let another voter lead: it is brought up to date and asked to stand. Proposals are refused meanwhile.
+        """Transfer leadership: bring the target up to date, then ask it to start an election.
 
-        It ends with a new leader, or after an election time-out.
+        Proposals are refused in the meantime. The transfer ends with a new leader, or after an election timeout.
 
         Raises:
-            NotLeader: this node does not lead.
-            BadRequest: the target is no other voter, or a witness.
+            NotLeader: this node is not the leader.
+            BadRequest: the target is this node, a witness, or not a voter.
         """
         self._member.leading().transfer(target)
 
     def read_index(self) -> ReadContext:
-        """Ask how far the log must be applied for a read to miss nothing.
+        """Request the index that must be applied for a linearizable read (ReadIndex).
 
-        All who ask between two Readys share a context. The answer comes in Ready.reads, unless a message is lost or the
-        leader changes: then never, and after an election time-out one asks again, in a new context.
+        All requests between two Readys share one context. The result arrives in Ready.reads. If a message is lost or
+        the leader changes, it never arrives, and the caller should retry with a new context after an election timeout.
 
         Raises:
-            NotLeader: there is no leader to ask.
+            NotLeader: no leader is known.
         """
         if self._member.leader == NOBODY:
-            raise NotLeader(f"node {self._id} knows no leader")
+            raise NotLeader(f"node {self._id} has no known leader")
         if self._reading is None:
             self._read_number += 1
             self._reading = ReadContext(self._id, self._incarnation, self._read_number)
         return self._reading
 
     def lease_read(self, now_ns: int) -> LogIndex | None:
-        """How far the log must be applied for a read at this time to miss nothing; None: ask by read_index()."""
+        """Return the index that must be applied for a linearizable read now, or None to use read_index()."""
         return self._member.lease_read(now_ns)
 
     def offer_snapshot(self, manifest: Manifest) -> None:
-        """This node has a snapshot that it can give away: durable, and not ahead of what counts here."""
+        """Make a snapshot available to followers. It must be durable and not ahead of the applied index."""
         invariant(manifest.index <= self._log.applied, "R17", (manifest.index, self._log.applied))
         self._log.offered = manifest
         if self._member.leadership is not None:
             self._member.leadership.offered()
 
     def withdraw_snapshot(self, manifest: Manifest) -> None:
-        """The content of one that was offered is lost: whoever waits for it wants another."""
+        """Withdraw an offered snapshot whose content is lost. Followers waiting for it will need another."""
         if self._log.offered == manifest:
             self._log.offered = None
             for node in self.progress:
                 self.report_snapshot(node, ok=False)
 
     def report_snapshot(self, node: NodeId, *, ok: bool) -> None:
-        """A follower has the content that a manifest promised it, or failed to get it."""
+        """Report whether a follower received the content of the snapshot that it was offered."""
         if self._member.leadership is not None:
             self._member.leadership.report_snapshot(node, ok=ok)
 
     def report_unreachable(self, node: NodeId) -> None:
-        """A message to a node was lost for certain."""
+        """Report that a message to a node was definitely lost."""
         if self._member.leadership is not None:
             self._member.leadership.report_unreachable(node)
 
     def compact(self, index: LogIndex) -> None:
-        """Drop applied entries from memory. While there are others, only what the offered snapshot stands for."""
+        """Drop applied entries from memory; if there are peers, only those that the offered snapshot covers."""
         if not self._membership.alone:
             offered = self._log.offered
             index = min(index, offered.index if offered is not None else LogIndex(0))
         self._log.compact(index)
 
     def step(self, message: Message) -> None:
-        """A message has arrived. It may be late, doubled, or from a node that knows less."""
+        """Process an incoming message, which may be late, duplicated, or from an out-of-date node."""
         stranger = isinstance(message, ReadReply) and message.context.incarnation != self._incarnation
         if message.to == self._id and not stranger:
             self._member.step(message)
 
     def ready(self) -> Ready | None:
-        """What to do next, or None. Follow it with advance() before asking again."""
+        """Return the next batch of work, or None. Call advance() before calling this again."""
         invariant(self._outstanding is None, "R11", "ready() before advance()")
         member, log = self._member, self._log
         leadership = member.leadership
@@ -290,7 +297,7 @@ class RaftNode:
             before = entries[0].index - 1 if entries else log.last_index
             known = self._membership.since(LogIndex(min(before, log.committed))) if self._membership.index else ()
             hard_state = HardState(term, vote, log.committed, known, recovering)
-            # A configuration is a promise, too: whoever it names relies on what was counted before.
+            # A configuration must be synced too: the members that it names rely on the entries committed before it.
             must_sync = promised or (bool(entries) and (not self._membership.alone or self._membership.index > before))
         reads = tuple(member.answers)
         member.answers.clear()
@@ -298,8 +305,8 @@ class RaftNode:
         return self._outstanding
 
     def advance(self, ready: Ready) -> None:
-        """The shell has done what `ready` said."""
-        invariant(ready is self._outstanding, "R11", "advance() of another Ready")
+        """Record that the caller has carried out `ready`."""
+        invariant(ready is self._outstanding, "R11", "advance() with a different Ready")
         self._outstanding = None
         if ready.committed:
             self._log.applied_to(ready.committed[-1].index)
@@ -313,9 +320,10 @@ class RaftNode:
             self._member.wrote()
 
     def urgent(self) -> list[Message]:
-        """Heartbeats and answers to them, for sending at once while a Ready is under way.
+        """Take the heartbeats and heartbeat replies, which can be sent while a Ready is outstanding.
 
-        They say that this node lives, in a term that it has promised on its disk, and nothing of its log.
+        They show only that this node is alive, in a term that is already on its disk, and promise nothing about its
+        log.
         """
         promise = self._promise
         if promise != self._written_promise or self._silent_until > self._log.written:
@@ -327,7 +335,7 @@ class RaftNode:
             (urgent if lives else self._member.messages).append(message)
         return urgent
 
-    # What Ready is made of
+    # Building a Ready
 
     def _ask_for_reads(self) -> None:
         member = self._member
@@ -340,7 +348,7 @@ class RaftNode:
             member.messages.append(ReadRequest(self._id, member.leader, member.term, context))
 
     def _sendable(self, entries: list[Entry]) -> list[Message]:
-        """A reply speaks of the whole log: it waits until the last part of the log goes with it."""
+        """Take the queued messages, unless part of the log stays unwritten: a reply covers the whole log."""
         if self._silent_until > self._log.written or (entries and entries[-1].index != self._log.last_index):
             return []
         messages = self._member.messages[:]
@@ -349,7 +357,7 @@ class RaftNode:
 
 
 def _configurations(group: Group, recovery: Recovery) -> list[Placed]:
-    """Those in the log, behind the one with which the group was made if the log reaches back to it."""
+    """Return the log's configurations, preceded by the initial one if the log goes back that far."""
     known = recovery.configurations
     if known and known[0].index <= recovery.base_index:
         return list(known)

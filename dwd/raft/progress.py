@@ -1,4 +1,4 @@
-"""What a leader knows of one follower's log, and how much it may send before it hears back."""
+"""The leader's view of one follower's log, and flow control for the messages sent to it."""
 
 from collections import deque
 from enum import Enum
@@ -8,21 +8,21 @@ from dwd.model.checks import invariant
 from dwd.model.ids import LogIndex
 from dwd.model.units import MIB
 
-APPENDS_IN_FLIGHT_MAX: Final = 64  # wait: of one follower; the next reply or heartbeat makes room
-BYTES_IN_FLIGHT_MAX: Final = 16 * MIB  # wait: the same
-SNAPSHOT_TICKS_MAX: Final = 100  # without news of it; then the follower is asked again where it stands
+APPENDS_IN_FLIGHT_MAX: Final = 64  # per follower; sending pauses until the next append or heartbeat reply
+BYTES_IN_FLIGHT_MAX: Final = 16 * MIB  # likewise
+SNAPSHOT_TICKS_MAX: Final = 100  # after this many ticks without a report, the follower is probed again
 
 
 class ProgressState(Enum):
-    """What a follower is sent."""
+    """The mode of replication to a follower."""
 
-    PROBE = "probe"  # one message at a time, until the logs are known to meet
-    REPLICATE = "replicate"  # a pipeline
-    SNAPSHOT = "snapshot"  # nothing, until it has installed a snapshot or failed to
+    PROBE = "probe"  # one message at a time, until the logs are known to match
+    REPLICATE = "replicate"  # pipelined appends
+    SNAPSHOT = "snapshot"  # nothing is sent until the snapshot installation succeeds or fails
 
 
 class Progress:
-    """match < next: all up to `match` is on the follower's disk, `next` is what to send."""
+    """One follower's progress. Entries up to `match` are on its disk; `next` (> match) is sent next."""
 
     def __init__(self, next_index: LogIndex) -> None:
         self.match = LogIndex(0)
@@ -30,14 +30,14 @@ class Progress:
         self.state = ProgressState.PROBE
         self.heard = False  # since the last quorum check
         self._probe_sent = False
-        self._in_flight: deque[tuple[LogIndex, int]] = deque()  # of each unanswered message: its last index, its bytes
+        self._in_flight: deque[tuple[LogIndex, int]] = deque()  # (last index, bytes) of each unacknowledged message
         self._bytes_in_flight = 0
         self._snapshot_index = LogIndex(0)
         self._snapshot_ticks = 0
 
     @property
     def paused(self) -> bool:
-        """Whether nothing may be sent until something is heard."""
+        """Whether sending is paused until the follower replies."""
         match self.state:
             case ProgressState.PROBE:
                 return self._probe_sent
@@ -47,7 +47,7 @@ class Progress:
                 return True
 
     def sent(self, last: LogIndex, size: int) -> None:
-        """Entries up to `last`, of `size` bytes, are on their way; none, if `size` is 0."""
+        """Record that entries up to `last`, totaling `size` bytes, were sent. Size 0 means an empty append."""
         if self.state is ProgressState.PROBE:
             self._probe_sent = True
         elif size > 0:
@@ -57,9 +57,9 @@ class Progress:
         self._check()
 
     def accepted(self, index: LogIndex, log_begins: LogIndex) -> bool:
-        """The follower has all up to `index`. Returns whether that is news.
+        """Record that the follower has all entries up to `index`, and return whether `match` advanced.
 
-        Whatever snapshot it was sent: if the log goes on behind what it has, it needs none.
+        If the leader's log continues from there, the follower needs no snapshot, even if one was sent.
         """
         news = index > self.match
         self.match = max(self.match, index)
@@ -72,7 +72,7 @@ class Progress:
         return news
 
     def rejected(self, index: LogIndex, retry_from: LogIndex) -> bool:
-        """The follower has no such entry at `index`. Returns whether to send again; an old reply changes nothing."""
+        """Record a rejection at `index`, and return whether to resend. A stale reply is ignored."""
         if index <= self.match or self.state is ProgressState.SNAPSHOT:
             return False
         if self.state is ProgressState.PROBE and index != self.next - 1:
@@ -81,38 +81,38 @@ class Progress:
         return True
 
     def answered_heartbeat(self) -> None:
-        """It lives: what was sent may be lost, so something may be sent again."""
+        """Record a heartbeat reply, and allow another send in case earlier messages were lost."""
         self.heard = True
         self._probe_sent = False
         if self.state is ProgressState.REPLICATE and self.paused:
             self._landed()
 
     def wait(self) -> None:
-        """What it needs cannot be sent now: try again when it is heard."""
+        """Pause until the follower next replies, because what it needs cannot be sent now."""
         self._become(ProgressState.PROBE, self.match)
         self._probe_sent = True
 
     def snapshot_sent(self, index: LogIndex) -> None:
-        """A snapshot that reaches to `index` is offered to it."""
+        """Record that the follower was offered a snapshot up to `index`."""
         self._become(ProgressState.SNAPSHOT, self.match)
         self._snapshot_index, self._snapshot_ticks = index, 0
 
     def snapshot_ended(self, *, ok: bool) -> None:
-        """It has the snapshot, or the way there failed: see where it stands when it is heard again."""
+        """Record the result of a snapshot transfer. The follower is probed when it next replies."""
         if self.state is ProgressState.SNAPSHOT:
             behind = max(self.match, self._snapshot_index) if ok else self.match
             self._become(ProgressState.PROBE, behind)
             self._probe_sent = True
 
     def unreachable(self) -> None:
-        """A message to it was lost for certain: what was sent behind it is, too."""
+        """Record that a message was definitely lost, which invalidates those sent after it."""
         if self.state is ProgressState.REPLICATE:
             self._become(ProgressState.PROBE, self.match)
         else:
             self.snapshot_ended(ok=False)
 
     def tick(self) -> None:
-        """Time passes: no follower waits for ever for a snapshot whose sender says nothing."""
+        """Advance by one tick, timing out a snapshot transfer whose result is never reported."""
         if self.state is ProgressState.SNAPSHOT:
             self._snapshot_ticks += 1
             if self._snapshot_ticks >= SNAPSHOT_TICKS_MAX:

@@ -1,4 +1,4 @@
-"""Majorities, and pairs of majorities while a group's membership changes. Pure set arithmetic."""
+"""Majority and joint-majority quorums, as pure set arithmetic."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -10,7 +10,7 @@ from dwd.model.ids import LogIndex, NodeId
 
 
 class Outcome(Enum):
-    """Where a vote stands."""
+    """The outcome of a vote."""
 
     WON = "won"
     LOST = "lost"
@@ -19,13 +19,13 @@ class Outcome(Enum):
 
 @attrs.frozen
 class Voters:
-    """Who decides. While membership changes, a decision needs a majority of both sets."""
+    """The voters of a group. During a membership change, a decision needs a majority of both sets."""
 
     incoming: frozenset[NodeId]
     outgoing: frozenset[NodeId] = frozenset()
 
     def __attrs_post_init__(self) -> None:
-        """A group without voters could decide anything."""
+        """Reject an empty voter set, which could decide anything."""
         invariant(len(self.incoming) > 0, "R1", "a group needs a voter")
 
     @property
@@ -34,12 +34,12 @@ class Voters:
         return self.incoming | self.outgoing
 
     def committed(self, match: Mapping[NodeId, LogIndex]) -> LogIndex:
-        """The last index that a quorum has, when each voter has the log up to match[voter]."""
+        """Return the highest index that a quorum has, given each voter's match index."""
         index = _majority_has(self.incoming, match)
         return min(index, _majority_has(self.outgoing, match)) if self.outgoing else index
 
     def outcome(self, votes: Mapping[NodeId, bool]) -> Outcome:
-        """Where a vote stands when `votes` have come in."""
+        """Return the outcome of a vote, given the votes received so far."""
         first = _majority_says(self.incoming, votes)
         second = _majority_says(self.outgoing, votes) if self.outgoing else Outcome.WON
         if Outcome.LOST in (first, second):

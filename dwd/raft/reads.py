@@ -1,7 +1,7 @@
-"""Rounds of reads: a leader asks a quorum whether it still leads, for all reads that gathered meanwhile at once.
+"""ReadIndex rounds: the leader confirms its leadership with a quorum once for a whole batch of reads.
 
-A round has a number that is given once in a term, and a term has one leader: no answer is ever taken for that of
-another round. Answering round n, a follower speaks at a time behind the beginning of n, so of every round before.
+Round numbers are unique within a term, and a term has one leader, so a reply is never attributed to the wrong round. A
+follower's reply to round n is sent after round n began, so it also confirms every earlier round.
 """
 
 from collections import deque
@@ -13,13 +13,13 @@ from dwd.model.ids import LogIndex, NodeId
 from dwd.raft.quorum import Outcome, Voters
 from dwd.raft.types import ReadContext
 
-ROUNDS_MAX: Final = 8  # wait: reads gather for the next round
-CONTEXTS_MAX: Final = 1024  # drop: whoever asked will ask again
+ROUNDS_MAX: Final = 8  # beyond this, reads queue for the next round
+CONTEXTS_MAX: Final = 1024  # further requests are dropped; the requester retries
 
 
 @attrs.frozen
 class Round:
-    """What was asked before it began, and how far the log was committed then."""
+    """One round: the reads requested before it began, and the commit index at that time."""
 
     number: int
     index: LogIndex
@@ -27,43 +27,43 @@ class Round:
 
 
 class ReadRounds:
-    """The rounds of one leader's term."""
+    """The ReadIndex rounds of one leader's term."""
 
     def __init__(self, node: NodeId) -> None:
         self._id = node
         self.gathered: list[ReadContext] = []
-        self._rounds: deque[Round] = deque()  # under way, oldest first
+        self._rounds: deque[Round] = deque()  # in progress, oldest first
         self._newest = 0
         self._answered: dict[NodeId, int] = {}  # the newest round that each follower answered
 
     @property
     def awaited(self) -> int:
-        """The newest round that is under way; 0: none is."""
+        """The number of the newest round in progress, or 0 if there is none."""
         return self._rounds[-1].number if self._rounds else 0
 
     @property
     def may_begin(self) -> bool:
-        """Whether reads have gathered, and there is room for a round."""
+        """Whether reads are queued and another round is allowed."""
         return bool(self.gathered) and len(self._rounds) < ROUNDS_MAX
 
     def ask(self, context: ReadContext) -> None:
-        """Somebody wants to read."""
+        """Queue a read for the next round."""
         if len(self.gathered) < CONTEXTS_MAX:
             self.gathered.append(context)
 
     def begin(self, committed: LogIndex) -> int:
-        """Begin a round for all that gathered; returns its number."""
+        """Begin a round for all queued reads, and return its number."""
         self._newest += 1
         self._rounds.append(Round(self._newest, committed, tuple(self.gathered)))
         self.gathered.clear()
         return self._newest
 
     def answered(self, node: NodeId, number: int) -> None:
-        """A follower has answered a round; late and doubled answers say nothing new."""
+        """Record a follower's reply to a round. Late and duplicate replies have no effect."""
         self._answered[node] = max(number, self._answered.get(node, 0))
 
     def confirmed(self, quorum: Voters) -> list[Round]:
-        """The rounds that a quorum has answered: each is given out once."""
+        """Remove and return the rounds that a quorum has confirmed."""
         done: list[Round] = []
         while self._rounds:
             first = self._rounds[0]

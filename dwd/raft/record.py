@@ -1,6 +1,6 @@
-"""What a WAL record says (a hard state, entries, a snapshot), and the log that a sequence of records amounts to.
+"""Raft's WAL records (hard state, entries, snapshot), and their replay into a log.
 
-Every record has the whole hard state, so the front of the WAL can go without losing it.
+Every record contains the complete hard state, so old records can be deleted without losing it.
 """
 
 from collections import deque
@@ -14,13 +14,13 @@ from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.raft.configuration import Configuration, Placed, decode_configuration
 from dwd.raft.types import Entry, EntryKind, HardState, Manifest
 
-_MARK_EVERY: Final = 64  # records: forgetting works by whole files, so a coarse map is enough
+_MARK_EVERY: Final = 64  # records per mark; the WAL is trimmed by whole files, so a coarse map is enough
 
 
 class _Record(msgspec.Struct, frozen=True, array_like=True):
     hard_state: HardState
     entries: list[Entry]
-    snapshot: Manifest | None = None  # it takes the place of the log before; the entries follow it
+    snapshot: Manifest | None = None  # replaces the preceding log; the entries follow it
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -28,7 +28,7 @@ _decoder: Final = msgspec.msgpack.Decoder(_Record)
 
 
 def encode_record(hard_state: HardState, entries: list[Entry], snapshot: Manifest | None = None) -> bytes:
-    """The payload of a WAL record; as an earlier version wrote it, where there is nothing to say that it had not."""
+    """Encode a WAL record's payload, in the oldest format that can represent it."""
     if hard_state.recovering:
         return _encoder.encode(_Record(hard_state, entries, snapshot))
     promise = (hard_state.term, hard_state.vote, hard_state.commit)
@@ -38,19 +38,22 @@ def encode_record(hard_state: HardState, entries: list[Entry], snapshot: Manifes
 
 
 def encode_begin_behind(hard_state: HardState, applied: LogIndex, members: Configuration) -> bytes:
-    """A record behind which the log begins anew: the state store has all that was before, so no content is named."""
+    """Encode a record that restarts the log after `applied`.
+
+    It names no snapshot content, because the state store already holds everything up to that index.
+    """
     return encode_record(hard_state, [], Manifest(applied, hard_state.term, members, b""))
 
 
 class RecordPositions:
-    """Which WAL record holds which index: what may be forgotten when the state store has become durable."""
+    """A coarse map from log indexes to WAL records, used to trim the WAL after a state store flush."""
 
     def __init__(self) -> None:
         self._marks: deque[tuple[int, LogIndex]] = deque()
         self._last_marked = -_MARK_EVERY
 
     def note(self, sequence: int, entries: Sequence[Entry], snapshot: Manifest | None = None) -> None:
-        """Record `sequence` holds these entries, and perhaps a snapshot before them."""
+        """Note that record `sequence` holds these entries, optionally preceded by a snapshot."""
         if snapshot is not None:
             self._marks.clear()
             self._marks.append((sequence, snapshot.index))
@@ -65,28 +68,28 @@ class RecordPositions:
             self._last_marked = sequence
 
     def needed_from(self, durable: LogIndex) -> int:
-        """The first record that must stay when the entries up to `durable` are in the state store for good.
+        """Return the first record to keep once the entries up to `durable` are durable in the state store.
 
-        That record still holds an entry at or before `durable`: its term is asked for after a restart.
+        That record still holds an entry at or before `durable`, whose term is needed after a restart.
         """
         return next((sequence for sequence, index in reversed(self._marks) if index <= durable), 0)
 
     def release(self, durable: LogIndex) -> int:
-        """The same, for the log itself: nobody asks about an earlier index afterwards."""
+        """Like needed_from(), but also discard older marks. No earlier index may be queried afterward."""
         while len(self._marks) > 1 and self._marks[1][1] <= durable:
             self._marks.popleft()
         return self._marks[0][0] if self._marks and self._marks[0][1] <= durable else 0
 
 
 class Recovery:
-    """Folds the records of a WAL, oldest first, into a log and a hard state.
+    """The log and hard state rebuilt by replaying WAL records, oldest first.
 
-    If there is a `snapshot` and the state store has not applied so much, the node died while it installed it: its
-    content is on the disk, and is installed before anything else.
+    If `snapshot` is set and is ahead of the state store's applied index, the node crashed while installing it. Its
+    content is on disk and must be installed before anything else.
     """
 
     def __init__(self, drop_to: LogIndex) -> None:
-        """Entries up to `drop_to` are not kept in memory: the state store has them and no follower asks for them."""
+        """Start a replay that keeps no entries up to `drop_to`: they are applied, and no follower needs them."""
         self._drop_to = drop_to
         self.hard_state = HardState(Term(0), NodeId(0), LogIndex(0))
         self.base_index = LogIndex(0)
@@ -98,10 +101,10 @@ class Recovery:
         self._empty = True
 
     def add(self, sequence: int, payload: bytes) -> None:
-        """Take the next record.
+        """Replay the next record.
 
         Raises:
-            CorruptWal: it is no record of ours, or entries are missing before its own.
+            CorruptWal: the record cannot be decoded, or entries before it are missing.
         """
         try:
             record = _decoder.decode(payload)
@@ -117,14 +120,14 @@ class Recovery:
 
     @property
     def last_index(self) -> LogIndex:
-        """The index of the last entry; 0: there never was one."""
+        """The index of the last entry, or 0 if there has never been one."""
         return LogIndex(self.base_index + len(self.entries))
 
     def check_applied(self, applied: LogIndex) -> None:
-        """Compare the log with the state store.
+        """Check that the log is consistent with the state store's applied index.
 
         Raises:
-            CorruptWal: the log ends before what the store has applied, or begins behind it.
+            CorruptWal: the log ends before that index or starts after it.
         """
         last = self.last_index
         if not self.base_index <= applied <= last:
@@ -140,7 +143,7 @@ class Recovery:
         self._empty = False
 
     def _place(self, known: Sequence[Placed], entries: Sequence[Entry]) -> None:
-        """Take the configurations before these entries that no record that is left has brought."""
+        """Add the configurations that precede these entries and that no remaining record has supplied."""
         first = entries[0].index if entries else None
         while first is not None and self.configurations and self.configurations[-1].index >= first:
             self.configurations.pop()
@@ -156,7 +159,7 @@ class Recovery:
         if entry.kind is EntryKind.CONFIGURATION:
             self.configurations.append(Placed(entry.index, decode_configuration(entry.data)))
         if (self._empty and entry.index > 1) or entry.index <= max(self.base_index, self._drop_to):
-            # What stands before this entry was forgotten or is not wanted: the state store has it.
+            # The preceding entries were trimmed or are not needed: the state store has them.
             self.base_index, self.base_term, self.entries = entry.index, entry.term, []
         else:
             del self.entries[at:]
@@ -165,7 +168,10 @@ class Recovery:
 
 
 def goes_on_from(records: Iterable[tuple[int, bytes]], index: LogIndex, term: Term) -> bool:
-    """Whether a log has all that follows the state after this entry; 0, 0: the empty state. Raises CorruptWal."""
+    """Return whether a log continues from the state as of this index and term. Raises CorruptWal.
+
+    Index 0 with term 0 stands for the empty state.
+    """
     recovery = Recovery(drop_to=index)
     for sequence, payload in records:
         recovery.add(sequence, payload)

@@ -1,21 +1,22 @@
-"""A node whose log has lost what it may have acknowledged, and how it becomes again one whose word counts.
+"""Safe recovery of a node whose log has lost entries that it may have acknowledged (ADR 12).
 
-Theory of operation (docs/adr/0012). Elections are safe because whoever acknowledged an entry votes for nobody without
-it. A node that has lost entries must give no vote until it has them again; but nothing on its disk says which they
-were. What it does know, from a second place that the damage did not reach, is a term that it never went beyond. So it
-enters the term after that at once, gives no vote, and follows. Three things come of it:
+Elections are safe because a node that acknowledged an entry never votes for a candidate without it. A node that has
+lost entries must therefore not vote until it has them again, but nothing on its disk says which entries they were. It
+does know an upper bound on its term, from a separate file that the damage did not affect. It immediately enters the
+term after that bound, withholds its vote, and acts as a follower. This has three consequences:
 
-* No leader of a term before counts anything that this node says from now on: what it has lost is asked of nobody but
-  itself, and only what it said before the damage is ever counted in those terms.
-* Whoever leads in a later term was elected without this node, by a majority that had all that had counted, and all that
-  may ever count, in the terms before: the usual argument, in which this node has no part.
-* That leader's first entry stands behind all of this in its log. So when this node's log, which equals the leader's up
-  to each entry that it took, holds an entry of that term or a later one on its disk, nothing is missing any more.
+- No leader of an earlier term counts anything that this node sends from now on. Only what it sent before the damage is
+  ever counted in those terms.
+- Any leader of a later term was elected without this node, by a majority that had every entry that was or could ever be
+  committed in the earlier terms. This is the standard Raft argument, in which this node plays no part.
+- That leader's first entry follows all of those entries. This node's log matches the leader's up to each entry that it
+  accepts, so nothing is missing once it has an entry of the recovery term or later on disk.
 
-The term is part of every hard state that is written until then: a crash in between changes nothing. The lost log may
-also have said who the members are: until it has recovered, such a node takes itself for one of several.
+Until then, every hard state includes the recovery term, so a crash during recovery changes nothing. The lost entries
+may have included membership changes, so a recovering node never assumes that it is the only member.
 
-While most voters recover nobody can be elected: what they have lost may have been the last copy.
+While a majority of voters is recovering, no leader can be elected, because they may have lost the last copy of an
+entry.
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,15 +27,16 @@ from dwd.model.ids import LogIndex, Term
 from dwd.raft.record import Recovery
 from dwd.raft.types import NOBODY, HardState
 
-TERMS_RESERVED: Final = 64  # so seldom an election waits for the second place
+TERMS_RESERVED: Final = 64  # an election waits for a high-water mark write only once in this many terms
 
-Records = Sequence[tuple[int, bytes]]  # of a log: sequence numbers and payloads, without a gap
+Records = Sequence[tuple[int, bytes]]  # consecutive WAL records, as (sequence number, payload)
 
 
 def term_bound(kept: Term, term: Term, *, sole: bool) -> Term:
-    """What the second place must say before a node of this term says anything; it says `kept` now.
+    """Return the term bound that must be stored before the node sends any message in `term`.
 
-    0: the one member of a group promises nothing to anybody, and nobody could help it.
+    `kept` is the bound stored now. The result is 0 for a group's only member, which makes no promises to peers and has
+    none to recover from.
     """
     if sole:
         return Term(0)
@@ -42,15 +44,18 @@ def term_bound(kept: Term, term: Term, *, sole: bool) -> Term:
 
 
 def recovering_state(bound: Term, left: HardState) -> HardState:
-    """What a node begins with that never went beyond `bound`; `left` is the last that its log still says."""
+    """Return the initial hard state of a recovering node whose term never exceeded `bound`.
+
+    `left` is the last hard state that remains in its log.
+    """
     term = Term(bound + 1)
     return HardState(term, NOBODY, left.commit, left.configurations, term)
 
 
 def whole_around(runs: Iterable[Records], applied: LogIndex) -> tuple[Records, HardState] | None:
-    """Of the parts of a damaged log that are whole: the last that goes on from a state store's index; None: none does.
+    """Return the last intact run of a damaged log that continues from `applied`, and its last hard state.
 
-    With the last hard state in it.
+    Return None if there is no such run.
     """
     found: tuple[Records, HardState] | None = None
     for records in runs:

@@ -1,4 +1,4 @@
-"""What a leader does to bring its followers' logs up to its own, and to learn what a quorum has."""
+"""Log replication on the leader: bringing followers up to date and tracking what a quorum has."""
 
 from collections.abc import Collection, Mapping
 from types import MappingProxyType
@@ -12,14 +12,14 @@ from dwd.raft.progress import Progress, ProgressState
 from dwd.raft.quorum import Outcome, Voters
 from dwd.raft.types import Append, AppendReply, Grant, Heartbeat, InstallSnapshot, Message
 
-APPEND_BYTES_MAX: Final = 1 * MIB  # of one message, or one entry
-SNAPSHOTS_AT_ONCE_MAX: Final = 2  # wait: the third follower that needs one
+APPEND_BYTES_MAX: Final = 1 * MIB  # per message, and per entry
+SNAPSHOTS_AT_ONCE_MAX: Final = 2  # further followers that need a snapshot wait
 _NO_GRANTS: Final[Mapping[NodeId, Grant]] = MappingProxyType({})
 _NO_RECALLS: Final[Mapping[NodeId, int]] = MappingProxyType({})
 
 
 class Replication:
-    """One leader's term: the progress of every follower. Messages go to the node's outbox."""
+    """The replication state of all followers for one term. Messages go to the node's outbox."""
 
     def __init__(self, node: NodeId, term: Term, log: RaftLog, outbox: list[Message]) -> None:
         self._id = node
@@ -28,24 +28,24 @@ class Replication:
         self._outbox = outbox
         self._progress: dict[NodeId, Progress] = {}
         self._quorum: Voters = log.membership.quorum
-        self._awaited_by_all = LogIndex(0)  # the last entry that all followers wait for
-        self._awaited: dict[NodeId, LogIndex] = {}  # the last one that each waits for
-        self._announced = LogIndex(0)  # what the last heartbeats said of the commit index to all followers
-        self.snapshot_wanted = False  # a follower needs one, and none that was offered will do
+        self._awaited_by_all = LogIndex(0)  # the last entry whose commit all followers are waiting for
+        self._awaited: dict[NodeId, LogIndex] = {}  # the same, for individual followers
+        self._announced = LogIndex(0)  # the commit index that the last heartbeats announced to all followers
+        self.snapshot_wanted = False  # a follower needs a snapshot, and the offered one is missing or too old
         self.reconfigured()
 
     @property
     def progress(self) -> Mapping[NodeId, Progress]:
-        """Every follower."""
+        """The replication progress of each follower."""
         return self._progress
 
     @property
     def quorum(self) -> Voters:
-        """Who decides now."""
+        """The current voter sets."""
         return self._quorum
 
     def reconfigured(self) -> None:
-        """The membership has changed: begin with the new, let go of the removed."""
+        """Start tracking new members and stop tracking removed ones, after a membership change."""
         membership = self._log.membership
         self._quorum = membership.quorum
         behind = LogIndex(self._log.last_index + 1)
@@ -54,19 +54,19 @@ class Replication:
         self._awaited = {node: index for node, index in self._awaited.items() if node in self._progress}
 
     def tick(self) -> None:
-        """Time passes."""
+        """Advance by one tick."""
         for progress in self._progress.values():
             progress.tick()
 
     def broadcast(self) -> None:
-        """Send what followers lack, as far as there is room on the way."""
+        """Send each follower its missing entries, as far as flow control allows."""
         for node, progress in self._progress.items():
             self._send_rest(node, progress)
 
     def send_heartbeats(
         self, read_round: int, grants: Mapping[NodeId, Grant] = _NO_GRANTS, recalls: Mapping[NodeId, int] = _NO_RECALLS
     ) -> None:
-        """Show every follower that the leader lives, and what is committed of what it has."""
+        """Send each follower a heartbeat, with the commit index capped at that follower's match index."""
         for node, progress in self._progress.items():
             commit = min(progress.match, self._log.committed)
             lease = (grants.get(node), recalls.get(node, 0))
@@ -74,14 +74,14 @@ class Replication:
         self._announced = min(self.reached_by_all, self._log.committed)
 
     def hears_a_quorum(self) -> bool:
-        """Whether enough followers spoke since this was last asked."""
+        """Return whether a quorum has been heard from since the last call."""
         heard = {node: progress.heard for node, progress in self._progress.items()}
         for progress in self._progress.values():
             progress.heard = False
         return self._quorum.outcome({**heard, self._id: True}) is Outcome.WON
 
     def on_append_reply(self, reply: AppendReply) -> bool:
-        """A follower took entries, or lacks those before them. Returns whether it has more than was known."""
+        """Handle an append reply, and return whether the follower's match index advanced."""
         progress = self._progress[reply.sender]
         progress.heard = True
         if reply.accepted:
@@ -93,7 +93,7 @@ class Replication:
         return False
 
     def on_heartbeat_reply(self, node: NodeId) -> None:
-        """A follower lives: if it lacks something, what was sent may have been lost."""
+        """Handle a heartbeat reply. Resend if the follower is behind, since messages may have been lost."""
         progress = self._progress[node]
         progress.answered_heartbeat()
         if progress.match < self._log.last_index or progress.state is ProgressState.PROBE:
@@ -101,17 +101,17 @@ class Replication:
 
     @property
     def reached_by_all(self) -> LogIndex:
-        """What every follower is known to have."""
+        """The highest index that every follower is known to have."""
         return min((progress.match for progress in self._progress.values()), default=self._log.last_index)
 
     @property
     def is_level(self) -> bool:
-        """Whether every follower is known to have all of the log, and a heartbeat said since that all of it counts."""
+        """Whether every follower has the whole log, and a heartbeat has since announced it as committed."""
         return self._announced == self._log.last_index == self.reached_by_all
 
     @property
     def reached(self) -> LogIndex:
-        """What a quorum has on disk."""
+        """The highest index that a quorum has on disk."""
         if not self._progress:
             return self._log.written
         match = {node: progress.match for node, progress in self._progress.items()}
@@ -119,19 +119,19 @@ class Replication:
         return self._quorum.committed(match)
 
     def awaited_by(self, nodes: Collection[NodeId] | None, index: LogIndex) -> None:
-        """Followers wait for an entry; None: all of them do."""
+        """Record that these followers (all, if None) are waiting for an entry to be committed."""
         if nodes is None:
             self._awaited_by_all = index
         else:
             self._awaited.update((node, index) for node in nodes if node in self._progress)
 
     def commit(self, index: LogIndex, readers: Collection[NodeId]) -> bool:
-        """Raise the commit index, as far as a quorum has reached. Returns whether it rose.
+        """Advance the commit index to `index`, which a quorum has reached. Return whether it advanced.
 
-        Followers that wait for it, and readers, are told at once. The others learn it with the next entry, or by the
-        heartbeat of the next tick: to be told wakes them as much as an entry does.
+        Waiting followers and lease holders are notified immediately. The others learn of it with the next append or the
+        next tick's heartbeat, because a notification costs them as much as an append.
 
-        Only an entry of this term proves it: one of an older term may still be replaced.
+        Only an entry of the current term is committed this way; one from an older term could still be replaced.
         """
         before = self._log.committed
         if index <= before or self._log.term(index) != self._term:
@@ -145,20 +145,20 @@ class Replication:
         return True
 
     def send_rest(self, node: NodeId) -> None:
-        """Send one follower what it lacks, as far as there is room on the way."""
+        """Send one follower its missing entries, as far as flow control allows."""
         self._send_rest(node, self._progress[node])
 
     def offered(self) -> None:
-        """There is a newer snapshot to give away."""
+        """Note that a newer snapshot is available for followers."""
         self.snapshot_wanted = False
 
     def report_snapshot(self, node: NodeId, *, ok: bool) -> None:
-        """The shell has brought a snapshot's content to a follower, or failed to."""
+        """Record whether a snapshot's content was delivered to a follower."""
         if node in self._progress:
             self._progress[node].snapshot_ended(ok=ok)
 
     def report_unreachable(self, node: NodeId) -> None:
-        """The shell could not send to a follower."""
+        """Record that a message to a follower could not be sent."""
         if node in self._progress:
             self._progress[node].unreachable()
 
@@ -180,7 +180,7 @@ class Replication:
         progress.sent(LogIndex(previous + len(entries)), size)
 
     def _send_snapshot(self, node: NodeId, progress: Progress) -> None:
-        """The entries that it needs are gone from the log."""
+        """Offer a snapshot to a follower that needs entries which have been compacted."""
         offered = self._log.offered
         if offered is None or offered.index < self._log.base_index:
             self.snapshot_wanted = True

@@ -1,6 +1,6 @@
-"""The values of consensus: what is logged, what is said, and what the shell is asked to do.
+"""Raft's value types: log entries, messages, and the `Ready` batch that the caller carries out.
 
-Entries, hard states and messages are bytes on disk or on the wire: fields are only ever added at the end.
+Entries, hard states and messages are stored on disk or sent over the wire, so fields may only be added at the end.
 """
 
 from enum import IntEnum
@@ -15,15 +15,15 @@ NOBODY: Final = NodeId(0)
 
 
 class EntryKind(IntEnum):
-    """What an entry means to whoever applies it. On disk: values never change."""
+    """The type of a log entry. These values are stored on disk and must never change."""
 
     COMMAND = 0
-    NO_OP = 1  # the first entry of a leader: lets it commit what earlier leaders left
-    CONFIGURATION = 2  # who is a member from this entry on; concerns this package only
+    NO_OP = 1  # a leader's first entry, which lets it commit entries of earlier terms
+    CONFIGURATION = 2  # the membership from this entry on; used only within this package
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):  # a hundred thousand of them, and in no cycle
-    """One line of the log."""
+class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):  # very numerous, and never in a cycle
+    """A log entry."""
 
     term: Term
     index: LogIndex
@@ -32,11 +32,13 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):  # a hundre
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True):
-    """What a node must not forget. `commit` is a hint that saves work at restart: it may lag.
+    """A node's persistent state. `commit` may lag: it is only a hint that saves work at restart.
 
-    `configurations`: the one in force before what is written with this and may be truncated, and all behind it; empty
-    while there never was another than the one that the group was made with.
-    `recovering`: the node has lost entries that it may have acknowledged in terms before this one (recovering.py).
+    `configurations` holds the configuration in effect before any entries that are written with this state or may still
+    be truncated, and all later ones. It is empty while the group has only ever had its initial configuration.
+
+    `recovering`, if not 0, means that the node has lost entries that it may have acknowledged before that term
+    (dwd.raft.recovering).
     """
 
     term: Term
@@ -47,7 +49,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, array_like=True):
-    """What a snapshot stands for. `id` names its content (and says how to check it) to the shell alone."""
+    """Snapshot metadata. `id` identifies and verifies the content, and is opaque to this package."""
 
     index: LogIndex
     term: Term
@@ -56,7 +58,7 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadContext(msgspec.Struct, frozen=True, array_like=True):
-    """A question how far the log is, never asked twice: a node draws a new `incarnation` each time it starts."""
+    """The unique ID of a ReadIndex request. A node draws a new `incarnation` each time it starts."""
 
     asker: NodeId
     incarnation: int
@@ -64,16 +66,17 @@ class ReadContext(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadAnswer(msgspec.Struct, frozen=True):
-    """Whoever has applied the log up to `index` may serve the reads that were asked under `context`."""
+    """A ReadIndex result: the reads under `context` may be served once `index` is applied."""
 
     context: ReadContext
     index: LogIndex
 
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag="vote"):
-    """A call for a vote in `term`; with `pre`, a question whether there would be one: nobody's term changes.
+    """A request for a vote in `term` or, with `pre`, for a pre-vote, which changes no node's term.
 
-    With `forced` the leader itself asked for the election, so trust in it is no reason to stay silent.
+    `forced` means that the leader requested this election, so voters must not ignore it on the grounds that the leader
+    is healthy.
     """
 
     sender: NodeId
@@ -86,7 +89,7 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag="vote"):
 
 
 class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag="vote-reply"):
-    """A granted pre-vote carries the term that was asked about; any other reply the voter's own."""
+    """A reply to a vote request. A granted vote or pre-vote carries the requested term, others the voter's."""
 
     sender: NodeId
     to: NodeId
@@ -96,7 +99,7 @@ class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag="vote-reply"):
 
 
 class Append(msgspec.Struct, frozen=True, array_like=True, tag="append"):
-    """Entries that follow the one at `previous_index`, which must have `previous_term`."""
+    """AppendEntries: the entries after `previous_index`, whose entry must have `previous_term`."""
 
     sender: NodeId
     to: NodeId
@@ -108,9 +111,10 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag="append"):
 
 
 class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag="append-reply"):
-    """Accepted: the log equals the leader's up to `index`, on disk.
+    """A reply to an append or a snapshot.
 
-    Rejected: it has another entry, or none, at `index`; none behind `hint_index` can agree with the leader's.
+    If accepted, the follower's log on disk matches the leader's up to `index`. If rejected, the follower has a
+    different entry or none at `index`, and no entry after `hint_index` can match the leader's.
     """
 
     sender: NodeId
@@ -123,9 +127,10 @@ class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag="append-repl
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True):
-    """A leader lends its lease to whoever asked `question`: so much of it was left at some time after the question.
+    """A lease grant for request `question`. `remaining_ns` was measured after that request was sent.
 
-    What counts up to `index` may not have been told to the receiver; all that comes to count later is.
+    Entries committed up to `index` may not have reached the follower. Every later entry reaches it before being
+    committed.
     """
 
     question: int
@@ -134,10 +139,10 @@ class Grant(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="heartbeat"):
-    """The leader lives; `commit` never exceeds what it knows the receiver to have.
+    """The leader's heartbeat. `commit` never exceeds the receiver's known match index.
 
-    `round` is the last round of reads that waits for an answer to this; 0: none does. `recall` is the number of the
-    recall that is under way: what was lent is to be given back; 0: none is.
+    `round` is the latest ReadIndex round that awaits a reply, or 0. `recall` is the number of a pending recall of the
+    receiver's lease, or 0.
     """
 
     sender: NodeId
@@ -150,10 +155,10 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="heartbeat"):
 
 
 class HeartbeatReply(msgspec.Struct, frozen=True, array_like=True, tag="heartbeat-reply"):
-    """So do I; `round` as in the Heartbeat. `question`: it wants to be lent the lease; 0: not.
+    """A reply to a heartbeat, which echoes its `round`.
 
-    A question's number belongs to one time of the sender's clock, for ever. `returned`: the sender serves nothing by
-    what it was lent before this recall; 0: it says nothing of that.
+    `question` is the number of a lease request, or 0. Each number is permanently tied to one time on the sender's
+    clock. `returned`, if not 0, confirms that the sender no longer uses any lease granted before that recall.
     """
 
     sender: NodeId
@@ -165,10 +170,11 @@ class HeartbeatReply(msgspec.Struct, frozen=True, array_like=True, tag="heartbea
 
 
 class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="snapshot"):
-    """The log before `manifest.index` is gone: take this snapshot. Its content travels beside the messages.
+    """An instruction to install a snapshot, sent when the entries that a follower needs are compacted.
 
-    The shell gives this to the node only when the content is on this node's disk, and is what the manifest says: the
-    answer says that this node can give back all up to `manifest.index`.
+    The content is transferred separately. The caller must deliver this message only once the content is on the local
+    disk and matches the manifest, because the reply promises that this node can recover everything up to
+    `manifest.index`.
     """
 
     sender: NodeId
@@ -178,16 +184,16 @@ class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="snapsho
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag="timeout-now"):
-    """The leader wants the receiver to lead, and asks it to stand for election at once."""
+    """The leader's request that the receiver start an election immediately, to take over leadership."""
 
     sender: NodeId
     to: NodeId
     term: Term
-    gives_up_lease: bool  # the sender serves no read from its lease any more, and nobody before it does
+    gives_up_lease: bool  # neither the sender nor any earlier leader still serves lease reads
 
 
 class ReadRequest(msgspec.Struct, frozen=True, array_like=True, tag="read"):
-    """A follower asks how far the log is."""
+    """A follower's ReadIndex request."""
 
     sender: NodeId
     to: NodeId
@@ -196,7 +202,7 @@ class ReadRequest(msgspec.Struct, frozen=True, array_like=True, tag="read"):
 
 
 class ReadReply(msgspec.Struct, frozen=True, array_like=True, tag="read-reply"):
-    """At some time after the question, all that anyone had been told was done stood at or before `index`."""
+    """A ReadIndex reply: at some time after the request, every acknowledged entry was at or before `index`."""
 
     sender: NodeId
     to: NodeId
@@ -220,18 +226,17 @@ Message = (
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """What the shell must do now, in this order: write, sync, install, send, apply, answer; then advance().
+    """A batch of work for the caller, who must perform these steps in order and then call advance().
 
-    * write: if `hard_state` is given, append it, `entries` and `snapshot` to the WAL as one record. An entry replaces
-      any entry of its index and all behind it; a snapshot replaces the log.
-    * sync: if `must_sync`, make the WAL durable before going on. See RaftNode on when it is False.
-    * install: if `snapshot` is given, its content takes the place of the state, and its index that of the last entry
-      applied.
-    * send: `messages`, in any order; they may be lost. (Append and Heartbeat may leave before the write, for they
-      promise nothing about this node's disk; but not if this Ready brings another term or vote than the one before.)
-    * apply: `committed`, in order; every entry is handed out once in the life of the process. Only a COMMAND has
-      effects.
-    * answer: each of `reads`, as soon as its index is applied.
+    - Write: if `hard_state` is set, append it, `entries` and `snapshot` to the WAL as one record. An entry replaces any
+      entry with the same index and all later ones; a snapshot replaces the whole log.
+    - Sync: if `must_sync` is set, make the WAL durable before continuing. See `dwd.raft.node` for when it is False.
+    - Install: if `snapshot` is set, replace the state with its content, and set the applied index to its index.
+    - Send: send `messages`, in any order; they may be lost. Append and Heartbeat promise nothing about this node's disk
+      and may be sent before the write, unless this Ready changes the term or vote.
+    - Apply: apply `committed`, in order. Each entry is delivered once per process lifetime. Only COMMAND entries have
+      an effect.
+    - Answer: serve each of `reads` as soon as its index is applied.
     """
 
     hard_state: HardState | None
