@@ -1,5 +1,5 @@
-"""The namespace: a deterministic state machine over an ordered key-value store (D3).
+"""The namespace: a deterministic state machine over an ordered key-value store.
 
-apply() takes a command and its log index and gives an outcome; time, inode numbers, randomness and
-placement are in the command. Nothing here does I/O or looks at a clock. A refusal changes nothing.
+apply() takes a command and its log index and returns an outcome. Time, inode numbers, randomness and placement are all
+carried in the command, so this package performs no I/O and reads no clock. A refused command changes nothing.
 """

@@ -1,7 +1,8 @@
-"""POSIX access control lists as the kernel passes them, and how they hang together with the mode.
+"""POSIX access control lists in the kernel's format, and their relationship to the file mode.
 
-The kernel enforces them; the file system keeps mode and list in step and hands defaults down
+The kernel enforces ACLs. The file system keeps the mode and the ACL consistent and applies default ACLs to new inodes
 (libfuse, FUSE_CAP_POSIX_ACL; POSIX 1003.1e draft 17, section 23.1).
+
 Layout: version 2 (u32), then entries of tag (u16), permissions (u16), id (u32), little-endian.
 """
 
@@ -25,7 +26,7 @@ _PERMISSIONS: Final = 0o777
 
 @attrs.frozen
 class AclEntry:
-    """One line of a list."""
+    """One entry of an ACL."""
 
     tag: int
     permissions: int
@@ -34,13 +35,13 @@ class AclEntry:
 
 @attrs.frozen
 class Acl:
-    """A list with exactly one owner, owning group and other, and a mask if it names anybody."""
+    """An ACL with exactly one owner, owning-group and other entry, plus a mask if it has named entries."""
 
     entries: tuple[AclEntry, ...]
 
     @property
     def is_minimal(self) -> bool:
-        """Whether it says no more than a mode can."""
+        """Whether the mode bits alone can express this ACL."""
         return len(self.entries) == 3  # noqa: PLR2004 - owner, group, other
 
     def _permissions(self, tag: int) -> int:
@@ -52,29 +53,29 @@ class Acl:
         return _MASK if has_mask else _GROUP_OBJ
 
     def mode(self, mode: int) -> int:
-        """The mode with its nine permission bits as this list has them."""
+        """Return `mode` with its nine permission bits taken from this ACL."""
         bits = self._permissions(_USER_OBJ) << 6 | self._permissions(self._group_class) << 3 | self._permissions(_OTHER)
         return mode & ~_PERMISSIONS | bits
 
     def with_mode(self, mode: int) -> "Acl":
-        """The list after chmod: owner, mask (or owning group) and other follow the mode."""
+        """Return the ACL after chmod: the owner, mask (or owning group) and other entries follow `mode`."""
         wanted = {_USER_OBJ: mode >> 6 & 7, self._group_class: mode >> 3 & 7, _OTHER: mode & 7}
         return Acl(tuple(attrs.evolve(e, permissions=wanted.get(e.tag, e.permissions)) for e in self.entries))
 
     def inherited(self, mode: int) -> "Acl":
-        """The access list of a file made with `mode` below a directory with this default."""
+        """Return the access ACL of a file created with `mode` in a directory that has this default ACL."""
         allowed = {_USER_OBJ: mode >> 6 & 7, self._group_class: mode >> 3 & 7, _OTHER: mode & 7}
         return Acl(tuple(attrs.evolve(e, permissions=e.permissions & allowed.get(e.tag, 7)) for e in self.entries))
 
 
 def decode_acl(raw: bytes) -> Acl | None:
-    """Read a list; None when it is empty, which removes it.
+    """Decode an ACL. Return None for an empty one, which means that the ACL is to be removed.
 
     Raises:
-        NamespaceRefusal: EINVAL for what is no valid list.
+        NamespaceRefusal: EINVAL if `raw` is not a valid ACL.
     """
     if len(raw) < len(_VERSION) or raw[: len(_VERSION)] != _VERSION or (len(raw) - len(_VERSION)) % _ENTRY.size:
-        raise NamespaceRefusal(errno.EINVAL, "not a POSIX ACL of version 2")
+        raise NamespaceRefusal(errno.EINVAL, "not a version 2 POSIX ACL")
     entries = tuple(AclEntry(*fields) for fields in _ENTRY.iter_unpack(raw[len(_VERSION) :]))
     if not entries:
         return None
@@ -83,10 +84,10 @@ def decode_acl(raw: bytes) -> Acl | None:
     named = _USER in tags or _GROUP in tags
     known = set(tags) <= _TAGS and all(e.permissions <= 7 for e in entries)  # noqa: PLR2004 - rwx
     if not (single and known and (not named or _MASK in tags)):
-        raise NamespaceRefusal(errno.EINVAL, "a POSIX ACL that misses an entry or has one twice")
+        raise NamespaceRefusal(errno.EINVAL, "the POSIX ACL has a missing, duplicate or invalid entry")
     return Acl(entries)
 
 
 def encode_acl(acl: Acl) -> bytes:
-    """The list as the kernel passes it."""
+    """Encode an ACL in the kernel's format."""
     return _VERSION + b"".join(_ENTRY.pack(e.tag, e.permissions, e.id) for e in acl.entries)

@@ -1,9 +1,9 @@
-"""Which of the changes that come to be merged are their region's to make here.
+"""Admission control for active-active changes received from another region.
 
-Rules: a change does not say its realm, and its region may have taken for active-active what is not: it was a home that
-has been replaced, or had that one's word. And a write may be to files of both kinds of realm. So each inode is judged
-by the realm that it has here. What is not admitted is a stray where it was made, is here already, or
-comes with a copy that is put off.
+A change does not name its realm, and its origin may have wrongly treated the realm as active-active, because it was a
+primary that has since been replaced or was following one. A single write may also cover files in both kinds of realm.
+Each inode is therefore checked against the realm it belongs to locally. A change that is not admitted is divergent at
+its origin, is already applied here, or will arrive with a deferred copy.
 """
 
 from collections.abc import Iterable
@@ -20,21 +20,21 @@ from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Confirm
 from dwd.namespace.state import State
 
-_NO_FILE: Final = FileData(NOBODY)  # in the place of one that is left out: conflict copies are numbered by places
+_NO_FILE: Final = FileData(NOBODY)  # placeholder for an omitted file: conflict copies are numbered by position
 
 
 class Admission:
-    """Of one run of changes, none of which is applied yet."""
+    """Admission filter for one batch of changes, none of which has been applied yet."""
 
     def __init__(self, state: State, origin: RegionRecord) -> None:
         self._state = state
         self._origin = origin
         self._had = dict(origin.merged)
         self._made: dict[InodeNumber, RealmRecord] = {}
-        self.reached: dict[RealmId, LogIndex] = {}  # of realms with one home: the last that changes each
+        self.reached: dict[RealmId, LogIndex] = {}  # per single-primary realm: index of the last admitted change
 
     def admitted(self, entries: Iterable[Shipped]) -> list[Shipped]:
-        """Those that are to be applied; a write always, for its segment, but maybe without some files."""
+        """Return the entries to apply. A write is always kept for its segment, but may lose some files."""
         return [one for one in map(self._part, entries) if one is not None]
 
     def _part(self, entry: Shipped) -> Shipped | None:
@@ -51,7 +51,7 @@ class Admission:
         return entry
 
     def _written(self, entry: Shipped, op: StoreData) -> Shipped:
-        """A file that is not here must not cost the others their bytes."""
+        """Blank out the files of a write that are not admitted, so that the other files still get their data."""
         files, meant = list(op.files), list(entry.meant or ())
         for at, (file, beside) in enumerate(zip(op.files, meant, strict=False)):
             realm = self._realm(file.number) or (self._realm(beside) if is_kept(file.number) else None)
@@ -60,7 +60,7 @@ class Admission:
         return replace(entry, operation=replace(op, files=tuple(files)), meant=tuple(meant))
 
     def _may_come(self, number: InodeNumber, beside: InodeNumber) -> bool:
-        """Whether a file that is not here may be when its turn comes: conflicts make it, and what it stands beside."""
+        """Return whether an absent file may exist by then: conflicts create both it and its counterpart."""
         return is_kept(number) and (not beside or is_kept(beside))
 
     def _realm(self, number: InodeNumber) -> RealmRecord | None:
@@ -73,9 +73,9 @@ class Admission:
         if realm.merges:
             return index > self._had.get(realm.id, 0) and not region_rows.is_copied(self._state, realm)
         if realm.home != self._origin.id:
-            # Under its first home it may have been active-active for a time of which a whole sync has told us nothing.
+            # Under its first primary, the realm may have been active-active for a period that no full resync reported.
             return not any(one.former for one in (realm, *taking_over.outwards(self._state, realm)))
         if index <= realm.reached or region_rows.is_copied(self._state, realm):
-            return False  # a whole sync has brought it, or will
+            return False  # a full resync has delivered it, or will
         self.reached[realm.id] = index
         return True

@@ -1,8 +1,9 @@
-"""With the row of a file a whole sync lays missing bytes where its own are to come: it may never end (ADR 31).
+"""Missing-data placeholders for files whose data a full resync has not delivered yet (ADR 31).
 
-Rules: one command has both, so no size ever stands over zeros that nobody wrote, whoever takes the mixture over. Bytes
-of ours give way only where the file has changed there, and never where they may be the only sound ones. Active-active
-realms are left as they are: a mixture of one is not taken over.
+A resync may never finish, so one command writes both the inode row and the placeholders. A file therefore never exposes
+zeros that nobody wrote, even if a partially resynced realm is promoted. Local data is replaced only if the file has
+changed at the source, and never if it may be the only intact copy. Active-active realms get no placeholders, because
+they cannot be promoted while partially resynced.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,12 +24,12 @@ from dwd.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import FileCopy
 
-_RANGES_MAX: Final = 4096  # in one command, and those of one more copy: it has no more extents than that
+_RANGES_MAX: Final = 4096  # per command, plus the ranges of one more file copy, which has at most this many extents
 
 
 @attrs.define
 class Announcement:
-    """What one command has of some copies."""
+    """The inode rows and placeholders that one command writes for a group of file copies."""
 
     copies: list[FileCopy] = attrs.field(factory=list)
     rows: list[Inode] = attrs.field(factory=list)
@@ -36,14 +37,18 @@ class Announcement:
 
     @property
     def data(self) -> StoreData | None:
-        """To be laid behind the rows."""
+        """The placeholders to write after the rows, or None if there are none."""
         return StoreData(None, tuple(self.coming)) if self.coming else None
 
 
 def announcements(
     state: State, home: RegionId, copies: Sequence[FileCopy], doubted: AbstractSet[InodeNumber]
 ) -> Iterator[Announcement]:
-    """Of one portion. `doubted`: files that differ in silence; it may be the home that has the wrong bytes."""
+    """Split the file copies of one resync reply into command-sized announcements.
+
+    `doubted` holds the files that have silently diverged. Their local data is kept, because the primary may be the one
+    with the wrong data.
+    """
     is_known, has_strays = all_nodes_are(state, WITH_MISSING_BYTES), strays.has_any(state, home)
     some, count = Announcement(), 0
     for copy in copies:
@@ -62,10 +67,13 @@ def announcements(
 
 
 def _announced(state: State, copy: FileCopy, *, spares: bool) -> tuple[Inode, tuple[tuple[int, int, int], ...]]:
-    """The row, and the ranges. A file of which more is to be told ends with one missing byte until then."""
+    """Return the inode row and its placeholder ranges.
+
+    If more of the file will be described later, it ends with one missing byte until then.
+    """
     row, known = copy.inode, state.find_inode(copy.inode.number)
     had = 0 if known is None else known.size
-    # A home that does not know what we have sends all, and so does one that has repacked it.
+    # A primary sends all data if it does not know what this region has, or if it has compacted the file.
     is_same = known is not None and (known.size, known.mtime, known.ctime) == (row.size, row.mtime, row.ctime)
     first = had if spares or is_same or copy.begin else 0
     ranges = [

@@ -1,6 +1,8 @@
-"""apply(): one command, one outcome. Total and deterministic: the same log gives the same store, byte for byte.
+"""Command dispatch for the state machine.
 
-A refusal is an outcome, and changes nothing but the session's memory of it (invariant N6), or of its fence.
+apply() is total and deterministic: every command has one outcome, and the same log produces the same store, byte for
+byte. A refusal is an outcome too. It changes nothing except the session's record of that outcome (invariant N6) or of
+its fence.
 """
 
 import errno
@@ -48,7 +50,7 @@ from dwd.namespace.whiteouts import LeaveWhiteout
 
 
 def _make_volume(state: State, op: commands.MakeVolume) -> Done:
-    """The root directory; a volume is made once."""
+    """Create the root directory. A volume can be created only once."""
     if state.exists:
         raise NamespaceRefusal(errno.EEXIST)
     state.volume.seed = op.seed
@@ -62,7 +64,7 @@ def _make_volume(state: State, op: commands.MakeVolume) -> Done:
 
 
 def apply(state: State, index: LogIndex, command: Command) -> Outcome:
-    """Change the state as the command at `index` says, and tell what came of it."""
+    """Apply the command at log position `index` to the state and return its outcome."""
     state.begin(index, command.time, command.stamp, command.session)
     if not command.session:
         return _perform(state, command)
@@ -92,11 +94,11 @@ def _perform(state: State, command: Command) -> Outcome:
     if state.writes != writes or isinstance(command.operation, commands.OpenEpoch | commands.SetVolumeReadLevel):
         state.put_volume()
     else:
-        state.volume.clock = clock  # as the store has it: a replica that starts anew must go on with the same
+        state.volume.clock = clock  # match the stored value: a restarted replica must continue from the same clock
     return done
 
 
-def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR0911, PLR0912 - one line a command
+def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR0911, PLR0912  # one line per command
     match operation:
         case commands.MakeNode():
             return tree.make_node(state, operation)
@@ -168,7 +170,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return _dispatch_regions(state, operation)
 
 
-def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901, PLR0911, PLR0912 - one line a command
+# one line per command
+def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901, PLR0911, PLR0912
     match operation:
         case commands.Replicate():
             return replicating.replicate(state, operation, _dispatch)

@@ -1,7 +1,8 @@
-"""Table j: what has come into a directory of another protection, and has not been converted yet.
+"""Table j: inodes moved into a directory with a different protection and not yet converted.
 
-A rename walks no tree and waits for no byte: it leaves a row, and the leader does the rest
-(dwd.services.upkeep.arriving). No outcome depends on a row, so a log from before there were any comes to the same.
+A rename neither walks the tree nor waits for data. It only writes a row, and the leader does the rest
+(dwd.services.upkeep.arriving). No outcome depends on these rows, so a log written before the table existed replays to
+the same outcomes.
 """
 
 from dwd.model.ids import InodeNumber, LogIndex
@@ -12,7 +13,10 @@ from dwd.namespace.state import State
 
 
 def note(state: State, number: InodeNumber, parent: InodeNumber, *others: Protection | None) -> None:
-    """An inode has come into a directory. With `others` it has several names, and earlier arrivals still count."""
+    """Record that an inode has moved into a directory.
+
+    `others` is given for a file with several hard links; the protections from earlier rows are then kept.
+    """
     known = find(state, number) if others else None
     asked = tuple(dict.fromkeys(others if known is None else known.others + others))
     record = ArrivalRecord(state.index, number, parent, state.time, asked)
@@ -20,19 +24,19 @@ def note(state: State, number: InodeNumber, parent: InodeNumber, *others: Protec
 
 
 def find(state: State, number: InodeNumber) -> ArrivalRecord | None:
-    """The row of an inode, or None."""
+    """Return the row for an inode, or None."""
     raw = state.store.get(keys.arrival(number))
     return None if raw is None else records.ARRIVAL.decode(raw)
 
 
 def waiting(state: State, first: InodeNumber, limit: int) -> list[ArrivalRecord]:
-    """Some rows, from an inode on. Their inodes may be gone: an unlink does not look here."""
+    """Return up to `limit` rows, starting at inode `first`. The inodes may be gone: unlink ignores this table."""
     rows = state.store.range(keys.arrival(first), keys.table(b"j")[1], limit)
     return [records.ARRIVAL.decode(raw) for _, raw in rows]
 
 
 def drop(state: State, number: InodeNumber, seen: LogIndex | None) -> None:
-    """Forget an arrival if it is the one that was seen."""
+    """Delete an inode's row if it was last changed at index `seen`."""
     known = find(state, number)
     if known is not None and known.changed == seen:
         state.delete(keys.arrival(number))

@@ -1,4 +1,4 @@
-"""Attributes and extended attributes, and the rules that tie them together: privileges, ACL and mode."""
+"""Inode attributes and extended attributes, including the rules that link privileges, ACLs and the mode."""
 
 import errno
 
@@ -18,7 +18,7 @@ from dwd.namespace.state import State
 
 
 def set_attributes(state: State, op: SetAttributes) -> Done:
-    """Change size, owner, mode and times; ctime follows."""
+    """Change the size, owner, mode and times of an inode, and update its ctime."""
     inode = state.inode(op.number)
     mode = _new_mode(inode, op)
     if op.size is not None:
@@ -40,7 +40,7 @@ def set_attributes(state: State, op: SetAttributes) -> Done:
 
 
 def _new_mode(inode: Inode, op: SetAttributes) -> int:
-    """Chmod sets it; chown and an unprivileged truncate take setuid and setgid away, as Linux does."""
+    """Return the new mode. As on Linux, chown and an unprivileged truncate clear setuid and setgid."""
     mode = inode.mode if op.mode is None else inode.with_permissions(op.mode)
     chown = op.uid is not None or op.gid is not None
     if not inode.is_directory and op.mode is None and (chown or (op.size is not None and not op.privileged)):
@@ -65,7 +65,7 @@ def _acl_follows_mode(state: State, inode: Inode, mode: int) -> None:
 
 
 def set_xattr(state: State, op: SetXattr) -> Done:
-    """Set an extended attribute; an access list changes the mode too."""
+    """Set an extended attribute. Setting an access ACL also changes the mode."""
     inode = state.inode(op.number)
     if not 0 < len(op.name) <= XATTR_NAME_BYTES_MAX:
         raise NamespaceRefusal(errno.ERANGE)

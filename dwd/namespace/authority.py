@@ -1,8 +1,9 @@
-"""Which authority signs the nodes' certificates, once it was changed: stage by stage, in the log, the key never.
+"""Replicated state of certificate authority (CA) rotation.
 
-Rules: a rotation begins only when every node that is present has the new authority's key already, so the death of any
-of them loses nothing; nobody joins while it is under way, and tokens of before are void, for they name the old
-authority. A stage follows the one before, and whoever says so has seen that.
+The log records each stage of a rotation, but never a private key. A rotation begins only when every current node
+already has the new CA key, so the loss of any node loses nothing. No node may join during a rotation, and earlier join
+tokens are invalidated because they name the old CA. Stages advance one at a time, and the proposer must have read the
+current stage.
 """
 
 import errno
@@ -20,7 +21,7 @@ from dwd.namespace.state import State
 
 
 def begin_rotation(state: State, op: BeginRotation) -> Done:
-    """From now on two authorities count, and every token that was not used is void."""
+    """Start trusting both CAs and invalidate all join tokens."""
     known = state.authority()
     if known is not None and known.stage.is_under_way:
         raise NamespaceRefusal(errno.EALREADY)
@@ -28,7 +29,7 @@ def begin_rotation(state: State, op: BeginRotation) -> Done:
     if not (op.old and op.new) or max(len(op.old), len(op.new)) > AUTHORITY_BYTES_MAX or len(op.nodes) > NODES_MAX:
         raise NamespaceRefusal(errno.EINVAL)
     if any(node.is_present and node.id not in op.nodes for node in state.nodes()):
-        raise NamespaceRefusal(errno.ESTALE)  # one has joined since, and has not got the key
+        raise NamespaceRefusal(errno.ESTALE)  # a node has joined since and does not have the key
     for key, _ in list(state.tokens()):
         state.delete(key)
     state.put_authority(AuthorityRecord(state.index, RotationStage.TRUST, op.old, op.new, state.time, state.time))
@@ -36,7 +37,7 @@ def begin_rotation(state: State, op: BeginRotation) -> Done:
 
 
 def advance_rotation(state: State, op: AdvanceRotation) -> Done:
-    """Every node has done what is in a stage: the next one begins."""
+    """Advance to the next stage, after every node has completed the current one."""
     known = state.authority()
     if known is None:
         raise NamespaceRefusal(errno.ENOENT)
@@ -48,6 +49,6 @@ def advance_rotation(state: State, op: AdvanceRotation) -> Done:
 
 
 def is_rotating(state: State) -> bool:
-    """Whether two authorities count at the moment: nobody joins meanwhile."""
+    """Return whether a CA rotation is in progress. No node may join during one."""
     known = state.authority()
     return known is not None and known.stage.is_under_way

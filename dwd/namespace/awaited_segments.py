@@ -1,8 +1,8 @@
-"""Which segments another region has yet to fetch: those that commands in the outbox name, and it has not applied.
+"""Segments pinned for geo-replication: those named by outbox commands that some region has not applied.
 
-Without their bytes it could not show what the home showed at that command (invariant N9), so they are not collected.
-This is derived from the outbox, piece by piece; what is not known yet counts as awaited. So it is with all that die
-during a whole sync, whose snapshot names them.
+Without their data a region could not show what the primary showed at that command (invariant N9), so they are not
+garbage-collected. The set is derived incrementally from the outbox, and anything not examined yet counts as pinned. So
+does every segment that dies during a full resync, because the resync's snapshot refers to it.
 """
 
 import errno
@@ -23,13 +23,16 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.region_commands import AwaitSync
 from dwd.namespace.state import State
 
-_ROWS: Final = 512  # looked at in one piece: some milliseconds
-_BYTES: Final = 4 * MIB  # of those
-_SEGMENTS_MAX: Final = 250_000  # wait: 40 MiB; the outbox is read on when regions have fetched some
+_ROWS: Final = 512  # outbox rows per step: a few milliseconds
+_BYTES: Final = 4 * MIB  # outbox bytes per step
+_SEGMENTS_MAX: Final = 250_000  # wait: 40 MiB; the outbox scan resumes once regions have fetched some
 
 
 class SyncRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table y. That sync is over when its region has acknowledged this index, for its snapshot is a later one."""
+    """Table y: the start of a full resync.
+
+    The resync is over once its region has acknowledged this index, because its snapshot is taken later.
+    """
 
     changed: LogIndex
 
@@ -38,7 +41,7 @@ SYNC = records.Format(SyncRecord)
 
 
 def await_sync(state: State, op: AwaitSync) -> Done:
-    """In the place of an earlier one of that region, which nobody asks about any more."""
+    """Record the start of a region's full resync, replacing any earlier one from that region."""
     known = region_rows.find_region(state, op.region)
     if known is None or not known.is_present or op.region == state.volume.region:
         raise NamespaceRefusal(errno.ENOENT)
@@ -47,7 +50,7 @@ def await_sync(state: State, op: AwaitSync) -> Done:
 
 
 def _syncs_under_way(state: State) -> Iterator[LogIndex]:
-    """Where each began."""
+    """Yield the start index of each full resync in progress."""
     for key, raw in state.store.range(*keys.table(b"y")):
         region, begun = region_rows.find_region(state, RegionId(keys.number_of(key))), SYNC.decode(raw).changed
         if region is not None and region.is_present and region.acked < begun:
@@ -55,13 +58,13 @@ def _syncs_under_way(state: State) -> Iterator[LogIndex]:
 
 
 def find_dead(state: State, number: SegmentId) -> Segment | None:
-    """The record of a segment that no extent points into, and whose shards are still there."""
+    """Return the record of an unreferenced segment whose shards still exist, or None."""
     raw = state.store.get(keys.garbage(number))
     return None if raw is None else records.SEGMENT.decode(raw)
 
 
 def awaited_on(state: State, brick: BrickId, beat: Callable[[int], None]) -> int:
-    """How many of them have a shard on a brick. Give this a snapshot."""
+    """Count the pinned dead segments that have a shard on `brick`. `state` must be a snapshot."""
     if not (state.volume.region and state.has_garbage):
         return 0
     awaited = AwaitedSegments(state)
@@ -71,15 +74,15 @@ def awaited_on(state: State, brick: BrickId, beat: Callable[[int], None]) -> int
 
 
 class AwaitedSegments:
-    """Of one node; it holds also when that has not looked for long."""
+    """One node's view of the pinned segments. It remains safe even if it has not been refreshed for a long time."""
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._named: OrderedDict[SegmentId, LogIndex] = OrderedDict()  # each with its command, in their order
-        self._known = LogIndex(0)  # the outbox up to here
+        self._named: OrderedDict[SegmentId, LogIndex] = OrderedDict()  # segment -> command, in log order
+        self._known = LogIndex(0)  # the outbox has been scanned up to here
 
     def read_on(self) -> bool:
-        """Look at the next commands; whether there are more."""
+        """Scan the next outbox rows and return whether more remain."""
         state, named = self._state, self._named
         if not state.volume.region:
             return False
@@ -92,12 +95,12 @@ class AwaitedSegments:
         for index, row in rows:
             if isinstance(row.operation, StoreData) and row.operation.segment is not None:
                 named[row.operation.segment.id] = index
-        is_all = not rows or rows[-1][0] == outbox.last(state)  # by the next piece a busy volume would have more
+        is_all = not rows or rows[-1][0] == outbox.last(state)  # a busy volume would have more by the next step
         self._known = max(self._known, state.index) if is_all else rows[-1][0]
         return not is_all
 
     def is_awaited(self, dead: Segment) -> bool:
-        """Whether a segment that no extent points into may still be asked for."""
+        """Return whether another region may still request an unreferenced segment."""
         if not self._state.volume.region:
             return False
         if dead.id in self._named or dead.changed > max(self._known, self._shipped):
@@ -106,5 +109,5 @@ class AwaitedSegments:
 
     @property
     def _shipped(self) -> LogIndex:
-        """Nobody asks for the bytes of a command up to here: all have it, or it has left the outbox."""
+        """The index up to which no region will request data: all have those commands, or the outbox dropped them."""
         return max(outbox.common(self._state), self._state.volume.outbox_after)

@@ -1,4 +1,4 @@
-"""What all nodes know of bricks: which there are, how they stand, which of them hold a segment, how far a scrub is."""
+"""Replicated brick state: the registry, admin states, shard locations and scrub progress."""
 
 import errno
 import math
@@ -16,7 +16,7 @@ from dwd.namespace.state import State
 
 
 def put_brick(state: State, op: PutBrick) -> Done:
-    """Register a brick or change its record; a removed one is a tombstone, for its id is never used again."""
+    """Register a brick or update its record. A removed brick stays as a tombstone, so its id is never reused."""
     if op.id <= NO_BRICK or not (math.isfinite(op.weight) and op.weight >= 0):
         raise NamespaceRefusal(errno.EINVAL)
     known = state.find_brick(op.id)
@@ -24,7 +24,7 @@ def put_brick(state: State, op: PutBrick) -> Done:
         raise NamespaceRefusal(errno.EEXIST)
     check_seen(op.seen, known)
     if known is not None and known.node != op.node and known.uuid not in {b"", op.uuid}:
-        raise NamespaceRefusal(errno.EEXIST)  # two nodes have given one id; a disk that was carried over is the same
+        raise NamespaceRefusal(errno.EEXIST)  # two nodes assigned the same id; a relocated disk keeps its uuid
     since = known.since if known is not None and known.standing == op.standing else state.time
     state.put_brick(
         BrickRecord(state.index, op.id, op.uuid, op.node, op.weight, op.standing, op.domain, op.note, since)
@@ -33,7 +33,7 @@ def put_brick(state: State, op: PutBrick) -> Done:
 
 
 def rehouse(state: State, op: Rehouse) -> Done:
-    """Name the bricks that hold a segment's shards now."""
+    """Record the bricks that now hold a segment's shards."""
     if len(op.new) != len(op.old) or has_twice(op.new):
         raise NamespaceRefusal(errno.EINVAL)
     segment = state.find_segment(op.segment)
@@ -53,12 +53,12 @@ def _is_removed(state: State, number: BrickId) -> bool:
 
 
 def has_twice(bricks: tuple[BrickId, ...]) -> bool:
-    """Whether two shards of a segment would be lost with one brick."""
+    """Return whether any brick holds two shards of the segment."""
     placed = [brick for brick in bricks if brick != NO_BRICK]
     return len(set(placed)) < len(placed)
 
 
 def note_scrub(state: State, op: NoteScrub) -> Done:
-    """Keep how far the scrub has come."""
+    """Record scrub progress."""
     state.put_scrub(ScrubRecord(state.index, op.started, op.cursor, op.finished, op.segments, op.bytes, op.damaged))
     return Done()

@@ -1,4 +1,4 @@
-"""What a change does, and what is remembered of it for those who did not know of it."""
+"""The effects of an active-active change, recorded so that concurrent changes can detect conflicts."""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
@@ -27,14 +27,14 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.state import State
 
 Dispatch: TypeAlias = Callable[[State, Operation], Done]
-Place: TypeAlias = tuple[InodeNumber, bytes]  # a directory and a name in it
+Place: TypeAlias = tuple[InodeNumber, bytes]  # (directory, entry name)
 
-POLICY: Final = b"user.dwd.conflicts"  # of a realm's root: a change like any other, so all regions agree on it
+POLICY: Final = b"user.dwd.conflicts"  # xattr on a realm's root; replicated like any change, so all regions agree
 LAST_WRITE_WINS: Final = b"last-write-wins"
 
 
 class Effects:
-    """Of one change in its turn."""
+    """The effects of one change, applied at its position in the total order."""
 
     def __init__(self, state: State, change: Change, dispatch: Dispatch) -> None:
         self._state = state
@@ -46,7 +46,7 @@ class Effects:
         self.orphans: list[InodeNumber] = []
 
     def _saw(self, stamp: Stamp) -> bool:
-        """Whether the region of this change had that one."""
+        """Return whether this change's region had seen the change with the given stamp."""
         return stamp.region == self._change.stamp.region or self._seen.get(stamp.region, 0) >= stamp.index
 
     def _do(self, operation: Operation) -> Done:
@@ -55,7 +55,7 @@ class Effects:
         return done
 
     def _note(self, operation: Operation, done: Done) -> None:
-        """What it was to whom, for those who did not see it."""
+        """Record how an operation affected each inode, for concurrent changes to check."""
         place: Place = (NOBODY, b"")
         match operation:
             case MakeNode():
@@ -90,7 +90,7 @@ class Effects:
                 pass
 
     def _moved(self, *inodes: Inode) -> None:
-        """Where one directory may go depends on where all others are."""
+        """Order directory moves globally: whether one is legal depends on the position of all other directories."""
         if any(inode.is_directory for inode in inodes):
             self._touch(NOBODY, Touch.OTHER)
 
@@ -102,14 +102,14 @@ class Effects:
             self.touches[number] = replace(known, what=known.what | what)
 
     def _removed(self, number: InodeNumber, place: Place) -> None:
-        """It lost its last name: where it was is kept, for who did not know."""
+        """Record that an inode lost its last link, and where that link was, for concurrent changes."""
         self.orphans.append(number)
         self._touch(number, Touch.REMOVED)
         self.touches[number] = replace(self.touches[number], parent=place[0], name=place[1])
         self._state.delete(keys.conflict(number))
 
     def _unseen(self, number: InodeNumber, what: Touch) -> bool:
-        """Whether something was done to an inode that the region of this change did not know."""
+        """Return whether the inode has a modification of kind `what` that this change's region had not seen."""
         return any(touch.what & what and not self._saw(stamp) for stamp, touch in touches(self._state, number))
 
     def _conflict(self, kind: ConflictKind, kept: InodeNumber, loser: RegionId, other: InodeNumber) -> None:
@@ -121,8 +121,8 @@ class Effects:
         merge_rows.put_conflict(self._state, kept, record)
 
     def _keeps_losers(self, inode: Inode) -> bool:
-        """Whether the realm is to keep them."""
-        self._touch(NOBODY, Touch.OTHER)  # stands for what all may have to do with
+        """Return whether the realm's policy keeps the losing version of a conflict."""
+        self._touch(NOBODY, Touch.OTHER)  # pseudo-inode for state that any change may depend on
         realm = region_rows.realms(self._state).get(inode.realm)
         root = ROOT if realm is None else realm.root
         return self._state.find_xattr(root, POLICY) != LAST_WRITE_WINS

@@ -1,4 +1,4 @@
-"""Changes of active-active realms: who made them, what was known there, and what they are about."""
+"""Changes in active-active realms: their origin, their causal context and the inodes they affect."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -21,28 +21,29 @@ from dwd.namespace.commands import (
 from dwd.namespace.queries import extents_within
 from dwd.namespace.state import State
 
-_KEPT_BIT: Final = 1 << 62  # in the numbers of files that were made to keep what lost; no region gives such a number
+_KEPT_BIT: Final = 1 << 62  # set in the inode numbers of conflict copies; no region allocates such a number
 _REGION_SHIFT: Final = 58
 _INDEX_SHIFT: Final = 12
-NOBODY: Final = InodeNumber(0)  # no inode; of what a change touched: what all may have to do with
+NOBODY: Final = InodeNumber(0)  # no inode; in a touched set, the state that any change may depend on
 
 
 @attrs.frozen
 class Change:
-    """One change, with what its region had seen, and which inodes its names led to there."""
+    """One change, with its region's version vector and the inodes that its names resolved to there."""
 
     stamp: Stamp
     operation: Shippable
     seen: Seen
     meant: tuple[InodeNumber, ...]
     source: Extent | None = None
-    pieces: tuple[files.Pieces, ...] | None = (
-        None  # of each file of a StoreData that was taken back: where its bytes are
-    )
+    pieces: tuple[files.Pieces, ...] | None = None  # for a rolled-back StoreData: the location of each file's data
 
 
 def meant(state: State, operation: Shippable) -> tuple[InodeNumber, ...]:
-    """Where its names lead before it is applied (0: nowhere); of a write: beside which files its files stand."""
+    """Return the inodes that an operation's names resolve to before it is applied (0: none).
+
+    For a write or an attribute change, return the original of each file: the file itself, unless it is a conflict copy.
+    """
     match operation:
         case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
             places = [(parent, name)]
@@ -56,17 +57,17 @@ def meant(state: State, operation: Shippable) -> tuple[InodeNumber, ...]:
             return ()
     found = [state.find_entry(*place) for place in places]
     numbers = tuple(NOBODY if entry is None else entry.number for entry in found)
-    loser = state.find_inode(numbers[-1])  # of a name: it is said twice if it has others
+    loser = state.find_inode(numbers[-1])  # the inode that loses a link; listed twice if it has other links
     return (*numbers, loser.number) if loser is not None and loser.links > 1 and not loser.is_directory else numbers
 
 
 def named(change: Change) -> set[InodeNumber]:
-    """The inodes that a change is about, whatever comes of it."""
+    """Return the inodes that a change refers to, regardless of its outcome."""
     return {*realms.touched(change.operation), *change.meant} - {NOBODY}
 
 
 def _beside(state: State, numbers: Iterable[InodeNumber]) -> tuple[InodeNumber, ...]:
-    """Which files those were made to stand beside that were kept in a conflict; others are their own. 0: no name."""
+    """Map each conflict copy to its original, and any other file to itself (0 if it has no link)."""
     return tuple(_stands_beside(state, number) for number in numbers)
 
 
@@ -79,29 +80,32 @@ def _stands_beside(state: State, number: InodeNumber) -> InodeNumber:
 
 
 def kept_number(stamp: Stamp, place: int) -> InodeNumber:
-    """The number of the file that keeps what a change wrote to its file number `place`: one at most is ever needed."""
+    """Return the inode number of the conflict copy for the file at position `place` in a change.
+
+    At most one such copy is ever needed.
+    """
     return InodeNumber(_KEPT_BIT | stamp.region << _REGION_SHIFT | stamp.index << _INDEX_SHIFT | place)
 
 
 def kept_index(number: InodeNumber) -> LogIndex:
-    """The index of the change whose bytes a file was made to keep."""
+    """Return the log index of the change whose data a conflict copy preserves."""
     return LogIndex(number % (1 << _REGION_SHIFT) >> _INDEX_SHIFT)
 
 
 def maker(number: InodeNumber) -> RegionId:
-    """The region whose change made an inode."""
+    """Return the region whose change created an inode."""
     if number & _KEPT_BIT:
         return RegionId(number >> _REGION_SHIFT & 0xF)
     return RegionId(inode_bucket(number) + 1)
 
 
 def is_kept(number: InodeNumber) -> bool:
-    """Whether a file was made to keep what lost."""
+    """Return whether an inode number belongs to a conflict copy."""
     return bool(number & _KEPT_BIT)
 
 
 def source_of(operation: Shippable) -> Extent | None:
-    """The bytes of a segment that other regions will ask for."""
+    """Return the segment data that other regions will request for an operation, or None."""
     if not isinstance(operation, StoreData) or operation.segment is None:
         return None
     length = sum(length for file in operation.files for _, length, at in file.ranges if at != NOWHERE)
@@ -109,7 +113,7 @@ def source_of(operation: Shippable) -> Extent | None:
 
 
 def stripped(operation: Shippable) -> Shippable:
-    """An operation without bytes: these are where it laid them."""
+    """Return the operation without its data, which remains in the extents that it wrote."""
     if not isinstance(operation, StoreData):
         return operation
     return StoreData(None, tuple(_shape(file) for file in operation.files))
@@ -121,7 +125,7 @@ def _shape(file: FileData) -> FileData:
 
 
 def pieces_of(state: State, operation: StoreData) -> tuple[files.Pieces, ...]:
-    """Where the bytes are that an operation has laid last of all."""
+    """Return the extents that currently hold the ranges written by an operation, per file."""
     return tuple(_pieces(state, file) for file in operation.files)
 
 

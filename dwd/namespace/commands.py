@@ -1,7 +1,7 @@
-"""What the log says: commands, with everything chosen that apply() must not choose (D3).
+"""Log commands, which carry every choice that apply() must not make itself.
 
-A command is logged and replayed; a request (dwd.wire.messages) is what a client asks. The tags and
-the order of fields are a format: add at the end, never change (docs/FORMATS.md).
+A command is logged and replayed, whereas a request (dwd.wire.messages) comes from a client. Tags and field order are
+part of the stored format: append new fields and never change existing ones (docs/FORMATS.md).
 """
 
 from typing import TypeAlias
@@ -30,10 +30,11 @@ from dwd.namespace.whiteouts import LeaveWhiteout
 
 
 class MakeNode(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
-    """Create a file, directory, link or special file under a free name.
+    """Create a file, directory, symbolic link or special file under an unused name.
 
-    `masked`: the permissions that the maker's umask took from the mode. A parent with a default list gives them back,
-    for there the umask does not count. Whoever does not know this field gives fewer permissions, never more.
+    `masked` holds the permission bits that the creator's umask removed from the mode. They are restored if the parent
+    has a default ACL, because the umask does not apply there. A version that ignores this field grants fewer
+    permissions, never more.
     """
 
     parent: InodeNumber
@@ -48,7 +49,7 @@ class MakeNode(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Give a file another name."""
+    """Create a hard link."""
 
     number: InodeNumber
     parent: InodeNumber
@@ -56,7 +57,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Unlink(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Remove the name of anything but a directory."""
+    """Remove a directory entry that does not refer to a directory."""
 
     parent: InodeNumber
     name: bytes
@@ -70,7 +71,7 @@ class RemoveDirectory(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class Rename(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Move a name; `exchange` swaps two, `replace` says whether the target may exist."""
+    """Rename an entry. `exchange` swaps two entries; `replace` allows the target to exist."""
 
     parent: InodeNumber
     name: bytes
@@ -81,7 +82,7 @@ class Rename(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class SetAttributes(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Change what is not None. `privileged`: the caller's writes keep setuid and setgid."""
+    """Set every attribute that is not None. With `privileged`, a truncate keeps setuid and setgid."""
 
     number: InodeNumber
     mode: int | None = None
@@ -94,7 +95,7 @@ class SetAttributes(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class SetXattr(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Set an extended attribute; `create` and `replace` as XATTR_CREATE and XATTR_REPLACE."""
+    """Set an extended attribute. `create` and `replace` correspond to XATTR_CREATE and XATTR_REPLACE."""
 
     number: InodeNumber
     name: bytes
@@ -111,7 +112,7 @@ class RemoveXattr(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class FileData(msgspec.Struct, frozen=True, array_like=True):
-    """What one file gains in a StoreData: bytes in the segment, bytes right here, and late attributes."""
+    """One file's part of a StoreData: segment ranges, inline data and deferred timestamps."""
 
     number: InodeNumber
     ranges: tuple[tuple[int, int, int], ...] = ()  # (file offset, length, offset in the segment)
@@ -121,20 +122,20 @@ class FileData(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreData(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """File bytes that are durable on bricks, or that ride along inline (D2). Files that are gone are passed over."""
+    """Commit file data that is durable on bricks or carried inline. Files that no longer exist are skipped."""
 
     segment: Segment | None
     files: tuple[FileData, ...]
 
 
 class Relocation(msgspec.Struct, frozen=True, array_like=True):
-    """An extent whose bytes were copied to a new place; void if it changed since `changed`."""
+    """An extent whose data was copied to a new location. Ignored if the extent was modified after `changed`."""
 
     number: InodeNumber
     offset: int
     length: int
-    changed: int  # of the extent when it was read
-    at: int  # in the new segment
+    changed: int  # the extent's change index when it was read
+    at: int  # offset in the new segment
 
 
 class Relocate(msgspec.Struct, frozen=True, array_like=True, tag=10):
@@ -145,40 +146,40 @@ class Relocate(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class Reap(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Delete inodes that have no name and that nobody holds, a bounded number of extents at a time."""
+    """Delete orphans that no mount holds open, a bounded number of extents at a time."""
 
     numbers: tuple[InodeNumber, ...]
 
 
 class ForgetSegments(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Drop the records of dead segments whose shards are removed."""
+    """Delete the records of dead segments whose shards have been removed."""
 
     segments: tuple[SegmentId, ...]
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """A mount appears, or one that is open comes back at a node; what it did is remembered until CloseSession."""
+    """Open a mount's session, or reattach it to a node. Its outcomes are kept until CloseSession."""
 
     session: SessionId
     label: str
-    node: NodeId = NodeId(0)  # that it hangs on; 0: of before there were several
-    daemon: bool = False  # it is the node's own: it holds no orphans, and no grace ends it
+    node: NodeId = NodeId(0)  # the node it is attached to; 0: logged before multi-node support
+    daemon: bool = False  # the node's own session: it holds no orphans and has no grace period
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """A mount is gone for good."""
+    """Close a mount's session permanently."""
 
     session: SessionId
 
 
 class OpenEpoch(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """A daemon starts: the outcome's value is an epoch that no other start has."""
+    """Record a daemon start. The outcome's value is an epoch unique to that start."""
 
-    node: NodeId = NodeId(0)  # 0: of before there were several
+    node: NodeId = NodeId(0)  # 0: logged before multi-node support
 
 
 class MakeVolume(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """The first command of a volume: its root directory and the seed of its name hashes."""
+    """The first command of a volume: create the root directory and set the seed for name hashes."""
 
     seed: int
     uid: int
@@ -187,23 +188,23 @@ class MakeVolume(msgspec.Struct, frozen=True, array_like=True, tag=16):
 
 
 class SetProtection(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """Hand a protection down to one file or directory; void for one with a policy of its own. No time changes."""
+    """Set the inherited protection of one file or directory, unless it has its own policy. Times are unchanged."""
 
     number: InodeNumber
-    protection: Protection | None  # None: the volume's
-    changed: LogIndex = LogIndex(0)  # void if it changed since: it may be elsewhere by now. 0: whatever it is
+    protection: Protection | None  # None: the volume default
+    changed: LogIndex = LogIndex(0)  # ignored if the inode changed since, as it may have moved; 0: unconditional
 
 
 class SetPolicy(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Set a protection on a directory or file itself; None takes its policy away, and it has its parent's again."""
+    """Set an explicit protection policy on a directory or file. None removes it, so that it inherits again."""
 
     number: InodeNumber
     protection: Protection | None
-    reverts: bool = False  # it goes back to what was set before: what stands there now is not to be gone back to
+    reverts: bool = False  # restores the previous policy; the current one does not become a revert target
 
 
 class Rehouse(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Shards of a segment are on other bricks now; refused when its bricks are no longer `old`."""
+    """Record that shards of a segment have migrated. Refused if the segment's bricks are no longer `old`."""
 
     segment: SegmentId
     old: tuple[BrickId, ...]
@@ -211,7 +212,7 @@ class Rehouse(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 
 class PutBrick(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """Register a brick, or say something else of it; one that is removed stays so. See fences.py on `seen`."""
+    """Register or update a brick. Removal is permanent. For `seen`, see dwd.namespace.fences."""
 
     id: BrickId
     uuid: bytes
@@ -224,7 +225,7 @@ class PutBrick(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class PutConversion(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """Begin a conversion, or say something else of one that was `seen` (fences.py)."""
+    """Start or update a conversion. For `seen`, see dwd.namespace.fences."""
 
     number: InodeNumber
     protection: Protection | None
@@ -234,25 +235,28 @@ class PutConversion(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class DropConversion(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """A conversion or an arrival is done, if it is the one that was `seen` (fences.py); that none is there is fine."""
+    """Delete a finished conversion or pending-conversion row if it matches `seen` (dwd.namespace.fences).
+
+    It is not an error if there is none.
+    """
 
     number: InodeNumber
     seen: LogIndex | None = None
 
 
 class NoteScrub(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """How far the scrub has come."""
+    """Record scrub progress."""
 
     started: int  # ns since 1970
     cursor: SegmentId
-    finished: int  # ns since 1970; 0: it is under way
+    finished: int  # ns since 1970; 0: in progress
     segments: int
     bytes: int
     damaged: int
 
 
 class PutNode(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """Register the first node, or say something else of one; one that is removed stays so. See fences.py on `seen`."""
+    """Register the first node, or update a node. Removal is permanent. For `seen`, see dwd.namespace.fences."""
 
     id: NodeId
     name: str
@@ -266,14 +270,14 @@ class PutNode(msgspec.Struct, frozen=True, array_like=True, tag=24):
 
 
 class PutToken(msgspec.Struct, frozen=True, array_like=True, tag=25):
-    """Let one node join with a secret; tokens that have expired are forgotten."""
+    """Add a join token for one node, and delete expired tokens."""
 
     hash: bytes  # blake3 of the secret
     expires: int  # ns since 1970
 
 
 class UseToken(msgspec.Struct, frozen=True, array_like=True, tag=26):
-    """A node joins: the outcome's value is its id. Asked again by the same key, it is the same id."""
+    """Join a node with a token. The outcome's value is its id; a retry with the same key gets the same id."""
 
     hash: bytes
     name: str
@@ -282,46 +286,52 @@ class UseToken(msgspec.Struct, frozen=True, array_like=True, tag=26):
     zone: str
     rack: str
     witness: bool
-    key: bytes  # blake3 of the public key that the node will prove itself with
+    key: bytes  # blake3 of the public key that the node will authenticate with
 
 
 class SetReadLevel(msgspec.Struct, frozen=True, array_like=True, tag=27):
-    """Say how fresh reads of these must be; those that are gone are passed over. No time changes."""
+    """Set the read level of some inodes, skipping those that no longer exist. Times are unchanged."""
 
     numbers: tuple[InodeNumber, ...]
-    level: ReadLevel | None  # None: the volume's
+    level: ReadLevel | None  # None: the volume default
 
 
 class SetVolumeReadLevel(msgspec.Struct, frozen=True, array_like=True, tag=28):
-    """Say how fresh reads must be of what has no level of its own."""
+    """Set the read level for inodes that have none of their own."""
 
     level: ReadLevel
 
 
 class BeginRotation(msgspec.Struct, frozen=True, array_like=True, tag=29):
-    """Another authority is to sign the nodes' certificates; its key is with all of `nodes`, and never in the log."""
+    """Start rotating to a new certificate authority. All of `nodes` have its key, which is never logged."""
 
-    old: bytes  # PEM, certificates
+    old: bytes  # PEM certificates
     new: bytes
-    nodes: tuple[NodeId, ...]  # void if one is present that is not among them
-    seen: LogIndex  # of the authority's record (fences.py)
+    nodes: tuple[NodeId, ...]  # refused if a current node is not listed
+    seen: LogIndex  # change index of the CA record (dwd.namespace.fences)
 
 
 class AdvanceRotation(msgspec.Struct, frozen=True, array_like=True, tag=30):
-    """Every node has done what the stage before was for; void if that was not what was `seen` (fences.py)."""
+    """Advance a CA rotation after every node has completed the previous stage.
+
+    Refused if the CA record no longer matches `seen` (dwd.namespace.fences).
+    """
 
     stage: RotationStage
     seen: LogIndex
 
 
 class TakeNumbers(msgspec.Struct, frozen=True, array_like=True, tag=42):
-    """A session is lent inode numbers to use in rising order, in place of those that it had left. Value: the first."""
+    """Reserve inode numbers for a session, replacing its unused ones. The outcome's value is the first number.
 
-    number: InodeNumber  # the first
+    The session must use them in ascending order.
+    """
+
+    number: InodeNumber  # first number of the range
     count: int
 
 
-# What users see, and what is therefore written to the outbox and applied by other regions.
+# User-visible operations, which are written to the outbox and applied by other regions.
 Shippable: TypeAlias = (
     MakeNode
     | Link
@@ -339,43 +349,49 @@ Shippable: TypeAlias = (
 
 
 class Shipped(msgspec.Struct, frozen=True, array_like=True):
-    """One command of another region, as its outbox has it; the segment of a StoreData is one of ours."""
+    """One command from another region's outbox. The segment of a StoreData is a local one."""
 
-    index: LogIndex  # of that region's log
-    time: int  # ns since 1970: likewise
+    index: LogIndex  # in the origin's log
+    time: int  # ns since 1970, from the origin's log
     operation: Shippable
-    seen: Seen = ()  # what that region had of the others: only in active-active realms
-    meant: tuple[InodeNumber, ...] | None = None  # where its names led there; None: of a realm that has a home
-    passable: bool = False  # what follows may count without its bytes: see passing.py
+    seen: Seen = ()  # the origin's version vector; active-active realms only
+    meant: tuple[InodeNumber, ...] | None = None  # the inodes its names resolved to; None: single-primary realm
+    passable: bool = False  # later commands may commit without its data: see dwd.namespace.passing
 
 
 class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=35):
-    """Apply what a region shipped, up to `upto` of its outbox; void if we are not at `after`. Value: where we are."""
+    """Apply a region's outbox entries up to index `upto`. Ignored unless the local cursor is at `after`.
+
+    The outcome's value is the resulting cursor.
+    """
 
     region: RegionId
     after: LogIndex
     entries: tuple[Shipped, ...]
     upto: LogIndex
-    everywhere: LogIndex = LogIndex(0)  # what all regions with data have of it: a witness keeps nothing up to there
-    says_passable: bool = False  # an older daemon logs every entry as one that is not
+    everywhere: LogIndex = LogIndex(0)  # all data regions have the outbox up to here, so a witness may drop it
+    says_passable: bool = False  # False from an older daemon, which logs every entry as not passable
 
 
 class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
-    """Rows of a whole sync, put as another region has them. From the first to the last, its realms stand still."""
+    """Write rows of a full resync as another region has them.
+
+    Replication of that region's realms is suspended from the first Transfer of a resync to the last.
+    """
 
     region: RegionId
-    upto: LogIndex  # of that region's log: when it had them so
-    through: InodeNumber = InodeNumber(0)  # every inode up to this one is as of `upto` now; EVERY_INODE: it is done
-    inodes: tuple[Inode, ...] = ()  # what is ours of them stays ours: protection and read level
-    entries: tuple[tuple[InodeNumber, bytes, InodeNumber], ...] = ()  # (parent, name, inode; 0: no such name any more)
-    xattrs: tuple[tuple[InodeNumber, bytes, bytes | None], ...] = ()  # None: it has none of this name now
-    removed: tuple[InodeNumber, ...] = ()  # inodes that are no more
-    holes: tuple[tuple[InodeNumber, int, int], ...] = ()  # (file, start, end): cut out before the data is laid
-    data: StoreData | None = None  # in a segment of ours
-    realms: tuple[PutRealm, ...] = ()  # in the first and the last: all that it knows
-    seen: Seen = ()  # in the first and the last: what that region had of others
-    contests: tuple[Contest, ...] = ()  # of `inodes`
-    cut: Cut | None = None  # in the first and the last of a copy of active-active realms
+    upto: LogIndex  # the index in the source's log that the rows reflect
+    through: InodeNumber = InodeNumber(0)  # inodes up to this one are now as of `upto`; EVERY_INODE: finished
+    inodes: tuple[Inode, ...] = ()  # local protection and read level are preserved
+    entries: tuple[tuple[InodeNumber, bytes, InodeNumber], ...] = ()  # (parent, name, inode); inode 0 removes the entry
+    xattrs: tuple[tuple[InodeNumber, bytes, bytes | None], ...] = ()  # a value of None removes the attribute
+    removed: tuple[InodeNumber, ...] = ()  # inodes that no longer exist
+    holes: tuple[tuple[InodeNumber, int, int], ...] = ()  # (file, start, end), punched before `data` is written
+    data: StoreData | None = None  # in a local segment
+    realms: tuple[PutRealm, ...] = ()  # first and last command only: all realms known to the source
+    seen: Seen = ()  # first and last command only: the source's version vector
+    contests: tuple[Contest, ...] = ()  # conflict state of `inodes`
+    cut: Cut | None = None  # first and last command of a copy of active-active realms only
 
 
 OfRegions: TypeAlias = Replicate | Transfer | AboutRegions
@@ -418,14 +434,14 @@ Operation: TypeAlias = (
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An operation with its time, and the request that it answers (session b"" for the daemon's own)."""
+    """An operation with its time and the request that it serves. The session is b"" for internal commands."""
 
-    time: int  # ns since 1970, chosen by the leader; never goes back within a log
+    time: int  # ns since 1970, chosen by the leader; never decreases within a log
     operation: Operation
     session: SessionId = SessionId(b"")
     request: RequestNumber = RequestNumber(0)
-    answered: RequestNumber = RequestNumber(0)  # the session has seen every outcome up to here
-    stamp: int = 0  # ns since 1970: what files get for it, where a mount has shown that already; 0: `time`
+    answered: RequestNumber = RequestNumber(0)  # the session has received every outcome up to here
+    stamp: int = 0  # ns since 1970: file timestamp that a mount has already exposed; 0: use `time`
 
 
 encode_command = msgspec.msgpack.Encoder().encode

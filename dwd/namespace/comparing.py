@@ -1,9 +1,9 @@
-"""Whether two regions show the same, though neither stands still: which of what two trees differ in is a difference.
+"""Anti-entropy comparison of two regions while both keep changing.
 
-Rules: the snapshots of two regions are never of one moment, so their trees (dwd.namespace.merkle) differ in what was on
-its way, too. So each looks again at what was found, when it has all that the other had: first we, then the other, then
-we once more, for a file may come and go between two looks. What has stayed as it was through all of that has nothing on
-its way, and differs. The rest is left out.
+Snapshots of two regions are never taken at the same point, so their Merkle trees (dwd.namespace.merkle) also differ by
+changes in flight. Each region therefore rechecks the differing inodes once it has everything the other had: first the
+local region, then the remote one, then the local one again, because a file may be created and removed between two
+checks. An inode that stayed the same throughout has no changes in flight and really differs. All others are skipped.
 """
 
 from collections import defaultdict
@@ -22,21 +22,21 @@ from dwd.namespace.merkle import Beat, Leaf
 from dwd.namespace.state import State
 from dwd.namespace.sync_receiving import Doubts
 
-NAMED_MAX: Final = 10  # paths that are told of what differs
-_PATH_BYTES_MAX: Final = 1024  # of one: its end is told
+NAMED_MAX: Final = 10  # differing paths that are reported
+_PATH_BYTES_MAX: Final = 1024  # a longer path is reported by its tail
 Digests: TypeAlias = tuple[tuple[RealmId, bytes], ...]
 
 
 class Moment(msgspec.Struct, frozen=True, array_like=True):
-    """Where a region stood when a snapshot was taken."""
+    """A region's replication position at the time of a snapshot."""
 
-    index: LogIndex  # of its log
-    position: Seen  # what it had of each other region; of itself, its last change
-    realms: tuple[RealmId, ...]  # that are compared: those of one home
+    index: LogIndex  # in its own log
+    position: Seen  # its cursor for each other region; for itself, its last change
+    realms: tuple[RealmId, ...]  # the realms being compared, which all have the same primary
 
 
 class Look(msgspec.Struct, frozen=True, array_like=True):
-    """Some inodes at a moment; those that are not there, or have no name, are not told."""
+    """The Merkle leaves of some inodes in one snapshot. Absent and unlinked inodes are omitted."""
 
     moment: Moment
     leaves: tuple[Leaf, ...]
@@ -45,33 +45,37 @@ class Look(msgspec.Struct, frozen=True, array_like=True):
 
 @attrs.frozen
 class Verdict:
-    """What a comparison has come to."""
+    """The result of a comparison."""
 
     differing: frozenset[InodeNumber] = frozenset()
-    mendable: frozenset[InodeNumber] = frozenset()  # of those: a whole sync can put the home's in their place
-    doubts: Doubts = attrs.field(factory=Doubts)  # what that is to ask for
-    left_out: int = 0  # inodes that changed meanwhile
-    at_stake: frozenset[InodeNumber] = frozenset()  # of the mendable: ours would be removed, or get other bytes
-    merged: frozenset[InodeNumber] = frozenset()  # of those that differ: only a copy of active-active realms mends them
+    mendable: frozenset[InodeNumber] = frozenset()  # subset that a full resync can replace from the primary
+    doubts: Doubts = attrs.field(factory=Doubts)  # what that resync must request
+    left_out: int = 0  # number of inodes that changed during the comparison
+    at_stake: frozenset[InodeNumber] = frozenset()  # repairable inodes that would be removed or get other data
+    merged: frozenset[InodeNumber] = frozenset()  # differing inodes that only an active-active copy can repair
 
 
 def moment(state: State, home: RegionId) -> Moment:
-    """Raises NothingToDo: what is here is a mixture, of which nothing can be said."""
+    """Return the current replication position for comparing the realms of `home`.
+
+    Raises:
+        NothingToDo: the local state is partially resynced and cannot be compared.
+    """
     realms, record = region_rows.realms(state).values(), region_rows.find_region(state, home)
     if (record is not None and record.torn) or any(one.root and region_rows.is_copied(state, one) for one in realms):
-        raise NothingToDo("a whole sync is under way")
+        raise NothingToDo("a full resync is in progress")
     last = max(outbox.last(state), state.volume.outbox_after)
     return Moment(state.volume.changed, (*taking_over.seen(state), (state.volume.region, last)), realms_of(state, home))
 
 
 def realms_of(state: State, home: RegionId, *, single_home: bool = False) -> tuple[RealmId, ...]:
-    """All that a region is the home of; or only those that were never active-active."""
+    """Return the realms whose primary is `home`; with `single_home`, only those that were never active-active."""
     its = (one for one in region_rows.realms(state).values() if one.home == home and one.root)
     return tuple(sorted(one.id for one in its if not (single_home and one.merges)))
 
 
 def lacking(state: State, home: RegionId, other: Seen) -> list[str]:
-    """The names of the regions whose changes of a home's realms another has, at that position, and this one has not."""
+    """Return the names of the regions whose changes to `home`'s realms are included in `other` but not here."""
     all_write = any(merging.merges(state, realm) for realm in realms_of(state, home))
     its, others = dict(other), (one for one in region_rows.regions(state) if one.id != state.volume.region)
     writers = (one for one in others if one.id == home or (all_write and one.is_present and not one.witness))
@@ -79,9 +83,14 @@ def lacking(state: State, home: RegionId, other: Seen) -> list[str]:
 
 
 def look(state: State, home: RegionId, numbers: Collection[InodeNumber], *, with_paths: bool) -> Look:
-    """Give this a snapshot. Raises NothingToDo as moment() does; BadRequest: they are too many."""
+    """Return the current leaves of some inodes. `state` must be a snapshot.
+
+    Raises:
+        NothingToDo: see moment().
+        BadRequest: too many inodes were requested.
+    """
     if len(numbers) > (NAMED_MAX if with_paths else merkle.FOUND_MAX):
-        raise BadRequest(f"{len(numbers)} inodes are too many to look at at once")
+        raise BadRequest(f"too many inodes in one request: {len(numbers)}")
     now, found = moment(state, home), map(state.find_inode, numbers)
     leaves = tuple(merkle.leaf(state, one) for one in found if one and one.links and one.realm in now.realms)
     return Look(now, leaves, _paths(state, numbers) if with_paths else ())
@@ -90,14 +99,18 @@ def look(state: State, home: RegionId, numbers: Collection[InodeNumber], *, with
 def _paths(state: State, numbers: Collection[InodeNumber]) -> tuple[tuple[InodeNumber, bytes], ...]:
     try:
         return tuple((number, path[-_PATH_BYTES_MAX:]) for number, path in locating.paths(state, numbers).items())
-    except NamespaceRefusal:  # a directory above one of them is what is missing
+    except NamespaceRefusal:  # an ancestor directory of one of them is missing
         return ()
 
 
 def judge(
     state: State, found: Mapping[InodeNumber, tuple[bytes, bytes]], began: tuple[Moment, Moment], looks: Sequence[Look]
 ) -> Verdict:
-    """`found`: by a descent of our tree and the other's, which are of `began`. `looks`: ours, the other's, ours."""
+    """Decide which of the inodes found by a Merkle tree diff really differ.
+
+    `found` maps each inode to its local and remote digests, taken at the positions in `began`. `looks` holds the three
+    rechecks: local, remote, local.
+    """
     before, there, after = ({one.number: one for one in look.leaves} for look in looks)
     ours, theirs = (one.index for one in began)
     differing = frozenset(
@@ -112,8 +125,8 @@ def judge(
     mendable = differing & replaceable
     here = {one.number: one.content for one in after.values()}
     unlike = {one.number for one in there.values() if one.content != here.get(one.number, merkle.NOTHING)}
-    # The rows of what was left out come, too: a busy directory may have the name of what is to go, or lack one.
-    # But no row of a file without its bytes: its size and time are all that tells of wrong ones.
+    # Also fetch the rows of skipped inodes: a busy directory may lack an entry, or hold one for an inode to be removed.
+    # But never fetch a file's row without its data, because size and mtime are the only evidence of wrong data.
     doubts = Doubts(mendable | (replaceable - unlike), mendable & unlike, len(found) >= merkle.FOUND_MAX)
     at_stake = frozenset(one for one in mendable if one in after and (one in unlike or one not in there))
     merged = frozenset(one for one in differing if _is_merged(state, (after.get(one), there.get(one))))
@@ -129,19 +142,22 @@ def _is_merged(state: State, leaves: Sequence[Leaf | None]) -> bool:
 
 
 def _is_replaceable(state: State, leaves: Sequence[Leaf | None]) -> bool:
-    """Where all write, either may have what the other lacks."""
+    """Return whether the primary's version may be taken. In an active-active realm, either side may be ahead."""
     return _are_of_one_kind(leaves) and not _is_merged(state, leaves)
 
 
 def _are_of_one_kind(leaves: Iterable[Leaf | None]) -> bool:
-    """No command gives an inode another."""
+    """Return whether the leaves agree on the file type, which no command can change."""
     return len({one.kind for one in leaves if one is not None}) == 1
 
 
 def flat_digests(state: State, other: RegionId, its: Seen, beat: Beat) -> Digests:
-    """One of each realm that is at home here, for a region of protocol 6 or 7 at that position. Give this a snapshot.
+    """Return one digest per local primary realm, for a region that speaks protocol 6 or 7 and is at `its`.
 
-    Raises NothingToDo as check_even() does.
+    `state` must be a snapshot.
+
+    Raises:
+        NothingToDo: see check_even().
     """
     check_even(state, other, its)
     realms = realms_of(state, state.volume.region)
@@ -153,11 +169,15 @@ def flat_digests(state: State, other: RegionId, its: Seen, beat: Beat) -> Digest
 
 
 def check_even(state: State, other: RegionId, its: Seen) -> None:
-    """Raises NothingToDo: another region, at that position, has not just the changes that are here of our realms."""
+    """Check that another region, at position `its`, has exactly the local changes to this region's realms.
+
+    Raises:
+        NothingToDo: changes are still in flight.
+    """
     me, there, here = state.volume.region, dict(its), dict(taking_over.seen(state))
     ours = there.pop(me, LogIndex(0))
     is_even = outbox.reaches_back(state, ours) and outbox.last(state) <= ours
     if any(merging.merges(state, realm) for realm in realms_of(state, me)):
         is_even = is_even and here.pop(other, 0) >= there.pop(other, 0) and here == there
     if not is_even or any(one.torn and one.is_present for one in region_rows.regions(state)):
-        raise NothingToDo("changes are on their way")
+        raise NothingToDo("changes are still being replicated")

@@ -1,7 +1,8 @@
-"""The logical clocks of the two changes that made a conflict, as far as the state still has them.
+"""The logical clocks of the two changes behind a conflict, as far as the state still records them.
 
-Tables L and W have all of both until they are settled. What is left then is the conflict's own row, with time and
-region of the later one, and the number of a file that keeps lost contents, which has region and index of the earlier.
+Tables L and W hold both clocks in full until the changes are causally stable. After that, the conflict row gives the
+time and region of the later change, and the inode number of a conflict copy gives the region and index of the earlier
+one.
 """
 
 import attrs
@@ -16,7 +17,7 @@ from dwd.namespace.state import State
 
 @attrs.frozen
 class Clock:
-    """Of one change; None: that is not known any more."""
+    """The logical clock of one change. A field is None once it is no longer known."""
 
     region: RegionId
     time: int | None = None  # ns since 1970
@@ -25,7 +26,7 @@ class Clock:
 
 
 def clocks(state: State, kept: InodeNumber, record: ConflictRecord) -> tuple[Clock | None, Clock]:
-    """Of the earlier change, if anything is known of it, and of the later."""
+    """Return the clocks of the earlier change (None if unknown) and of the later change."""
     later = _later(state, kept, record)
     if record.kind is ConflictKind.CONTENT:
         return _written(state, kept, record), later
@@ -33,7 +34,7 @@ def clocks(state: State, kept: InodeNumber, record: ConflictRecord) -> tuple[Clo
 
 
 def _later(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
-    """The change that wrote the conflict's row."""
+    """Return the clock of the change that wrote the conflict row."""
     for stamp, _ in reversed(merge_rows.touches(state, kept)):
         is_then = (stamp.time, stamp.region) == (record.time, record.region)
         if is_then and keys.conflict(kept) in dict(change_at(state, stamp).before):
@@ -42,7 +43,7 @@ def _later(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
 
 
 def _written(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
-    """The last write of those whose bytes were kept."""
+    """Return the clock of the last write whose data the conflict copy preserves."""
     region, index = maker(kept), kept_index(kept)
     for stamp, _ in merge_rows.touches(state, record.other):
         if (stamp.region, stamp.index) == (region, index):
@@ -51,7 +52,7 @@ def _written(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
 
 
 def _unseen(state: State, numbers: tuple[InodeNumber, ...], later: Clock) -> Clock | None:
-    """The last change of these inodes before another, of those that its region did not know."""
+    """Return the clock of the last change to these inodes that precedes `later` and was concurrent with it."""
     if later.time is None or later.index is None or later.seen is None:
         return None
     own, seen = Stamp(later.time, later.region, later.index), dict(later.seen)

@@ -1,4 +1,4 @@
-"""How the loser of a conflict is called: `report (conflict, eu, 2026-12-18 15.04).pdf`, in every region alike."""
+"""Names of conflict copies, identical in every region: `report (conflict, eu, 2026-12-18 15.04).pdf`."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -7,16 +7,17 @@ from typing import Final
 
 from dwd.model.limits import NAME_BYTES_MAX
 
-_SUFFIX_BYTES_MAX: Final = 16  # what is longer behind a dot, or more than letters and digits, is no suffix
-_REGION_BYTES_MAX: Final = 64  # the name of a region is cut to this
+_SUFFIX_BYTES_MAX: Final = 16  # text after the last dot is a suffix only if it is alphanumeric and at most this long
+_REGION_BYTES_MAX: Final = 64  # region names are truncated to this
 _NS: Final = 1_000_000_000
-_CONTINUES: Final = range(0x80, 0xC0)  # the bytes of a character of UTF-8 behind its first
+_CONTINUES: Final = range(0x80, 0xC0)  # UTF-8 continuation bytes
 
 
 def conflict_names(name: bytes, region: str, time: int, *, is_directory: bool) -> Iterator[bytes]:
-    """Names for what stands beside `name`, the best first: the next is for when one is taken. Never too long.
+    """Yield candidate names for a conflict copy of `name`, in order of preference.
 
-    `time` is in ns since 1970. Bytes that are no UTF-8 are kept, and no character is cut in two.
+    `time` is in ns since 1970. No candidate exceeds the name length limit. Bytes that are not valid UTF-8 are
+    preserved, and truncation never splits a character.
     """
     stem, suffix = (name, b"") if is_directory else _split(name)
     when = datetime.fromtimestamp(time // _NS, UTC).strftime("%Y-%m-%d %H.%M")
@@ -35,7 +36,7 @@ def _split(name: bytes) -> tuple[bytes, bytes]:
 
 
 def _cut(text: bytes, length: int) -> bytes:
-    """At most `length` bytes of it."""
+    """Truncate `text` to at most `length` bytes without splitting a UTF-8 character."""
     if len(text) <= length:
         return text
     for end in range(length, max(0, length - 4), -1):

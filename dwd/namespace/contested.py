@@ -1,8 +1,9 @@
-"""Versions of a file that people are to choose from: where the policy is `manual`, neither goes before they have.
+"""Protection of conflicting file versions under the `manual` conflict policy.
 
-Rules: it is the region whose user would remove one that refuses, for there it is known that somebody must choose. What
-another region did before it knew is a change like any other, and removes nothing that it had not seen. Writing to a
-version goes on: a program that has it open knows nothing of regions.
+Neither version can be removed until a user has resolved the conflict. The region where the removal is attempted refuses
+it, because the conflict is known there. A change that another region made before it knew of the conflict is merged like
+any other, and removes nothing that it had not seen. Writes to either version are still allowed, because a program that
+has it open knows nothing about regions.
 """
 
 import errno
@@ -18,19 +19,22 @@ from dwd.namespace.merge_rows import ConflictRecord
 from dwd.namespace.state import State
 
 MANUAL: Final = b"manual"
-_LOOKED_AT_MAX: Final = 1 << 20  # conflicts; of more the first are safe
+_LOOKED_AT_MAX: Final = 1 << 20  # conflicts scanned; if there are more, only the first are protected
 
 
 def is_manual(state: State, number: InodeNumber) -> bool:
-    """Whether people choose between the versions of a file."""
+    """Return whether a file's realm has the `manual` conflict policy."""
     realm = region_rows.realms(state).get(region_rows.realm_of(state, number))
     return state.find_xattr(ROOT if realm is None else realm.root, POLICY) == MANUAL
 
 
 def check_not_contested(state: State, operation: Shippable, but: InodeNumber = NOBODY) -> None:
-    """Raises NamespaceRefusal(EBUSY): a version would lose its last name, and nobody has chosen yet.
+    """Check that an operation does not remove the last link to a version in an unresolved conflict.
 
-    `but`: a conflict that is about to be settled.
+    `but` names a conflict that is about to be resolved and is ignored.
+
+    Raises:
+        NamespaceRefusal: EBUSY if it does.
     """
     match operation:
         case Unlink(parent=parent, name=name) | Rename(new_parent=parent, new_name=name, exchange=False):
@@ -45,7 +49,7 @@ def check_not_contested(state: State, operation: Shippable, but: InodeNumber = N
 
 
 def _is_open(state: State, number: InodeNumber, kept: InodeNumber, record: ConflictRecord) -> bool:
-    """Whether a file is a version in a conflict that nobody has ended."""
+    """Return whether a file is one of the versions in an unresolved conflict."""
     if record.is_settled or number not in {kept, record.other}:
         return False
     both = [state.find_inode(one) for one in (kept, record.other) if one]

@@ -1,10 +1,9 @@
-"""From one protection to another: what a new policy reaches, and which bytes are to be written anew for it.
+"""Planning of protection conversions: which inodes a new policy covers, and which data must be rewritten.
 
-Pure and bounded: each plan is made in one go over the state as it is, and what it holds is void where the state
-has changed by the time that it is performed (SetProtection and Relocate both say what they were made for).
-
-A pass over a tree may miss what is made or moved in it meanwhile: whoever performs it passes again until one finds
-nothing to change.
+Planning is pure and bounded. Each plan is computed in one step from the current state, and any part that is stale by
+the time it is executed is ignored (SetProtection and Relocate both carry the version they were planned for). A pass
+over a tree may miss inodes that are created or moved meanwhile, so the caller repeats passes until one finds nothing to
+change.
 """
 
 from collections import Counter
@@ -25,26 +24,26 @@ from dwd.namespace.repacking import Move, RepackPlan, bounded, living_in
 from dwd.namespace.state import State
 
 _PAGE_ENTRIES: Final = 256
-_SCAN_EXTENTS: Final = 4096  # looked at by one plan
-_ESTIMATE_EVERY: Final = 1024  # extents of a file between two running totals
-_SEGMENTS_KNOWN_MAX: Final = 1 << 16  # of whose protection an estimate is reminded; then it asks again
+_SCAN_EXTENTS: Final = 4096  # extents examined per plan
+_ESTIMATE_EVERY: Final = 1024  # extents of one file between two running totals
+_SEGMENTS_KNOWN_MAX: Final = 1 << 16  # segment protections cached by an estimate before the cache is cleared
 
-Pending: TypeAlias = tuple[tuple[InodeNumber, int], ...]  # directories to be listed yet, with the cookie to go on at
-Position: TypeAlias = tuple[int, int]  # index among files, file offset
+Pending: TypeAlias = tuple[tuple[InodeNumber, int], ...]  # directories still to list, each with its resume cookie
+Position: TypeAlias = tuple[int, int]  # (index in the file list, file offset)
 
 
 @attrs.frozen
 class PolicyWalk:
-    """A step of a pass: what is to be changed, and the files with bytes that it came by."""
+    """One step of a pass: the protection changes to make, and the files with data that were visited."""
 
     changes: tuple[SetProtection, ...]
     files: tuple[InodeNumber, ...]
-    pending: Pending  # empty: the pass is over
+    pending: Pending  # empty when the pass is complete
 
 
 @attrs.frozen
 class ConversionStep:
-    """One segment's worth; `following` is where to go on, None at the end."""
+    """A plan for one segment. `following` is the position to resume at, or None at the end."""
 
     plan: RepackPlan
     following: Position | None
@@ -52,10 +51,10 @@ class ConversionStep:
 
 @attrs.frozen
 class Estimate:
-    """What a tree holds, and what another protection would make of it. Stored: with all shards."""
+    """The size of a tree and the cost of converting it. Stored sizes include all shards."""
 
     files: int
-    directories: int  # below its top
+    directories: int  # excluding the top directory
     bytes: int
     to_rewrite: int
     stored_before: int
@@ -63,14 +62,14 @@ class Estimate:
 
 
 def begin(root: InodeNumber) -> Pending:
-    """Where a pass begins."""
+    """Return the initial position of a pass."""
     return ((root, 0),)
 
 
 def plan_policy_walk(state: State, root: InodeNumber, pending: Pending, limit: int, default: Protection) -> PolicyWalk:
-    """Look at some `limit` inodes below `root`: which protections are to become the root's.
+    """Visit about `limit` inodes below `root` and plan the changes that give them the root's protection.
 
-    Those with a policy of their own, and what is below them, are passed over.
+    Inodes with their own policy are skipped, along with everything below them.
     """
     top = state.find_inode(root)
     if top is None:
@@ -86,12 +85,12 @@ def plan_policy_walk(state: State, root: InodeNumber, pending: Pending, limit: i
 
 
 def _keeps(inode: Inode, offered: Protection | None, default: Protection) -> bool:
-    """Whether a file stays as it is: another of its names may be under the policy that it has."""
+    """Return whether a file keeps its stronger protection, which another of its hard links may require."""
     return has_other_names(inode) and is_weaker(offered, inode.protection, default)
 
 
 def _walk(state: State, top: Inode, pending: Pending, limit: int) -> tuple[list[Inode], Pending]:
-    """Some files and directories that a policy on `top` reaches, itself not among them unless it is a file."""
+    """Return the next inodes that a policy on `top` covers. `top` itself is included only if it is a file."""
     if not top.is_directory:
         return [top], ()
     reached: list[Inode] = []
@@ -112,8 +111,11 @@ def _walk(state: State, top: Inode, pending: Pending, limit: int) -> tuple[list[
 
 
 def reaches(state: State, root: InodeNumber, number: InodeNumber) -> bool:
-    """Whether a directory is still below the root, with no policy in between: it may have moved since it was listed."""
-    passed = {ROOT}  # in a mixture a directory may lie in itself
+    """Return whether a directory is still below `root` with no policy in between.
+
+    It may have moved since it was listed.
+    """
+    passed = {ROOT}  # a partially resynced tree may contain a cycle
     while number != root:
         inode = state.find_inode(number)
         if inode is None or number in passed or has_own(state, inode):
@@ -124,9 +126,9 @@ def reaches(state: State, root: InodeNumber, number: InodeNumber) -> bool:
 
 
 def plan_conversion(state: State, files: Sequence[InodeNumber], at: Position, default: Protection) -> ConversionStep:
-    """Bytes of these files, from a position on, that lie in segments which are not meant to have the file's protection.
+    """Plan to rewrite the data of `files`, from position `at`, that is in segments meant for another protection.
 
-    Small files share the new segment, as long as they have one protection.
+    Small files share the new segment as long as they have the same protection.
     """
     moves: list[Move] = []
     protection = default
@@ -155,7 +157,7 @@ def plan_conversion(state: State, files: Sequence[InodeNumber], at: Position, de
 
 
 def conversion_steps(state: State, files: Sequence[InodeNumber], default: Protection) -> Iterator[ConversionStep]:
-    """All for these files, each planned when the one before is done: over the state as it is then."""
+    """Yield every step for `files`, planning each one lazily from the state after the previous step."""
     at: Position | None = (0, 0)
     while at is not None:
         step = plan_conversion(state, files, at, default)
@@ -164,7 +166,7 @@ def conversion_steps(state: State, files: Sequence[InodeNumber], default: Protec
 
 
 def _meant(state: State, number: SegmentId, known: dict[SegmentId, Protection | None]) -> Protection | None:
-    """Read once, not for each extent."""
+    """Return a segment's intended protection, cached so that it is not read for every extent."""
     if number not in known:
         segment = state.find_segment(number)
         known[number] = None if segment is None else segment.meant
@@ -172,15 +174,15 @@ def _meant(state: State, number: SegmentId, known: dict[SegmentId, Protection | 
 
 
 def plan_upgrade(state: State, segment: Segment) -> RepackPlan:
-    """What lives of a segment that was written at a fallback, to be written as it was meant.
+    """Plan to rewrite the live data of a fallback segment at its intended protection.
 
-    In more pieces than a segment may have it goes in several: again, until its record is gone.
+    If the data has more ranges than one segment allows, call this again until the segment's record is gone.
     """
     return bounded(living_in(state, segment), segment.meant)
 
 
 def plan_misfits(state: State, segment: Segment, default: Protection) -> RepackPlan:
-    """What lives of a segment for files that are to have another protection, of one such protection at a time."""
+    """Plan to rewrite a segment's live data for files that need another protection, one protection per plan."""
     chosen: list[Move] = []
     protection = segment.meant
     for move in living_in(state, segment):
@@ -192,7 +194,7 @@ def plan_misfits(state: State, segment: Segment, default: Protection) -> RepackP
 
 
 def estimate(state: State, root: InodeNumber, wanted: Protection, default: Protection) -> Iterator[Estimate]:
-    """What everything that a policy on `root` would reach comes to: running totals, of which the last is the answer."""
+    """Estimate the effect of a policy on `root`. Yield running totals; the last one is the result."""
     top = state.find_inode(root)
     counting = _Counting(state)
     pending = begin(root) if top is not None else ()
@@ -208,7 +210,7 @@ def estimate(state: State, root: InodeNumber, wanted: Protection, default: Prote
 
 
 class _Counting:
-    """The sums of an estimate."""
+    """Running totals of an estimate."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -218,7 +220,7 @@ class _Counting:
         self._to_have: Counter[Protection] = Counter()  # bytes
 
     def add_file(self, number: InodeNumber, wanted: Protection) -> Iterator[Estimate]:
-        """Count a file's extents; tells of it now and then, for it may have millions."""
+        """Count a file's extents, yielding a total periodically because there may be millions."""
         for seen, (_, extent) in enumerate(self._state.extents(number, 0, FILE_BYTES_MAX), 1):
             self._to_have[wanted] += extent.length
             if extent.inline:
@@ -231,7 +233,7 @@ class _Counting:
                 yield self.total()
 
     def total(self) -> Estimate:
-        """The sums so far."""
+        """Return the totals so far."""
         after = sum(_stored(length, protection) for protection, length in self._to_have.items())
         return Estimate(self.files, self.directories, self._to_have.total(), self._to_rewrite, self._before, after)
 

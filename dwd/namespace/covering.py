@@ -1,8 +1,9 @@
-"""Promised bytes in whose place missing ones were laid: they are kept, for that write may never come (ADR 31).
+"""Shadowed extents: acknowledged data retained under missing-data placeholders (ADR 31).
 
-Rules: table c has them as the extents that they were, and each lies under missing bytes. They count as living in their
-segments. Whatever ends those missing bytes, but for others that are missing, ends these, too. Nobody reads them, until
-a new home writes them anew (uncovering.py).
+The write that a placeholder stands for may never arrive, so table c keeps the extents that it replaced. Each of them
+lies under a placeholder and counts as live in its segment. Anything that removes the placeholder, other than another
+placeholder, also removes the shadowed extent. Shadowed extents are not read until a new primary rewrites them
+(dwd.namespace.uncovering).
 """
 
 from collections.abc import Iterator
@@ -19,29 +20,29 @@ from dwd.namespace.state import State
 
 
 def is_wanted(state: State, number: InodeNumber) -> bool:
-    """Whether missing bytes that are laid in a file cover what stands there."""
+    """Return whether placeholders written to a file must retain the data that they replace."""
     realm = region_rows.realms(state).get(region_rows.realm_of(state, number))
     return realm is not None and is_promised(realm) and all_apply_as(state, WITH_COVERING)
 
 
 def is_any(state: State) -> bool:
-    """Whether some are kept in this region."""
+    """Return whether this region has any shadowed extents."""
     return any(state.store.range(*keys.table(b"c"), 1))
 
 
 def covered(state: State, number: InodeNumber, start: int, end: int, limit: int = 0) -> Iterator[tuple[int, Extent]]:
-    """Those of a file that begin in [start, end), with their offsets."""
+    """Yield (offset, extent) for a file's shadowed extents that begin in [start, end)."""
     for key, raw in state.store.range(keys.covered(number, start), keys.covered(number, end), limit):
         yield keys.extent_offset(key), records.EXTENT.decode(raw)
 
 
 def keep(state: State, number: InodeNumber, offset: int, extent: Extent) -> None:
-    """Put one where none is."""
+    """Store a shadowed extent in a range that has none."""
     state.put(keys.covered(number, offset), records.EXTENT.encode(replace(extent, changed=state.index)))
 
 
 def take_out(state: State, number: InodeNumber, start: int, end: int) -> list[Extent]:
-    """Keep none in [start, end) of a file; returns the parts that went."""
+    """Remove the shadowed data in [start, end) of a file and return the removed parts."""
     before = state.store.last(keys.covered(number, max(0, start - SEGMENT_BYTES_MAX)), keys.covered(number, start))
     gone: list[Extent] = []
     for offset, extent in list(covered(state, number, keys.extent_offset(before[0]) if before else start, end)):

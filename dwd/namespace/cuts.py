@@ -1,13 +1,14 @@
-"""A region copies the rows of active-active realms while others write: it gets what is settled, and then changes.
+"""Stable cuts, which let a region copy active-active realms while other regions keep writing.
 
-Rules: rows do not say how to take a change back, so none may be in a copy that a late one could go before (ADR 36).
-The home takes back, in a snapshot, all that is not settled and both sides of a conflict that is settled by half: that
-is the *cut*. The changes behind it come from the outboxes of their regions. Who copies *pledges* that it has seen all
-that the home had, so that things get settled, and makes no change until that is true. A copy moves no cursor back,
-and none beyond what another realm needs.
+Rows carry no undo information, so a copy must not contain any change that a late change could precede (ADR 36). In a
+snapshot, the primary rolls back every change that is not causally stable, and both sides of any conflict that is only
+half stable. The result is the *cut*. Later changes arrive from the outboxes of their regions. The copying region
+*pledges* that it has seen everything the primary had, so that changes can become stable, and makes no changes of its
+own until that is true. A copy never moves a cursor backward, or beyond what another realm needs.
 
-Who copies merges nothing, so its own realms get no further, nor do the cuts that it gives. Therefore homes take turns:
-while another region is before it, a home *puts its copy off*, merges all else, and passes by what the copy will bring.
+A copying region merges nothing, so neither its own realms nor the cuts it serves advance. Primaries therefore take
+turns: while another region is ahead in the queue, a primary *defers* its copy, merges everything else, and skips the
+changes that the copy will deliver.
 """
 
 import errno
@@ -42,15 +43,15 @@ from dwd.namespace.sessions import WITH_TURNS, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.store_layered import LayeredStore
 
-REMEMBERED_MAX: Final = 32_768  # wait: changes that are looked at for one cut, in memory and within some seconds
+REMEMBERED_MAX: Final = 32_768  # wait: changes examined for one cut, in memory and within a few seconds
 _FIRST_TURN: Final = 1
 
 
-# ---- the home ----
+# ---- the primary ----
 
 
 def cut(state: State, asker: RegionId) -> tuple[State, Cut]:
-    """A snapshot without its last changes, and which those are. It is only to be read."""
+    """Return a read-only view of a snapshot with its latest changes rolled back, and a description of the cut."""
     rows = state.store.range(*keys.table(b"L"), REMEMBERED_MAX + 1)
     changes = [_Remembered.of(key, raw) for key, raw in rows]
     is_possible = len(changes) <= REMEMBERED_MAX and not _is_ahead_of_cursors(state)
@@ -69,7 +70,7 @@ def cut(state: State, asker: RegionId) -> tuple[State, Cut]:
 @attrs.frozen
 class _Remembered:
     stamp: Stamp
-    seen: dict[RegionId, LogIndex]  # of its own region: itself
+    seen: dict[RegionId, LogIndex]  # for its own region: its own index
     touched: tuple[InodeNumber, ...]
 
     @classmethod
@@ -79,13 +80,13 @@ class _Remembered:
 
 
 def _place(state: State, asker: RegionId, changes: Sequence[_Remembered]) -> int | None:
-    """How many of them are in the cut, as many as can be; None: there is no place for one now.
+    """Return how many of `changes` the largest valid cut includes, or None if no cut is possible now.
 
-    Not more than are settled but for who asks; and all that were final when the last ones were forgotten, for they
-    may have been taken by surprise by those.
+    The cut includes only changes that are stable when `asker` is disregarded. It must include all that were final when
+    changes were last pruned, because they may have conflicted with the pruned ones.
     """
     said = (merge_rows.heard(state, one.id).stamp for one in others(state))
-    final = min((stamp for stamp in said if stamp.index), default=None)  # who has said nothing has just joined
+    final = min((stamp for stamp in said if stamp.index), default=None)  # a silent region has only just joined
     least = sum(final is None or one.stamp <= final for one in changes)
     count = len(merging.settled(state, REMEMBERED_MAX, asker))
     for first, last in reversed(list(_conflicts(changes))):
@@ -95,12 +96,12 @@ def _place(state: State, asker: RegionId, changes: Sequence[_Remembered]) -> int
 
 
 def _conflicts(changes: Sequence[_Remembered]) -> Iterator[tuple[int, int]]:
-    """Places of two of which the later may have been taken by surprise by the earlier; in the order of the later.
+    """Yield the positions of each pair of changes that may conflict, ordered by the later change.
 
-    What it comes to then depends on what is remembered of the earlier, so no cut lies between them.
+    The result of the later change depends on the record of the earlier one, so no cut may separate them.
     """
     places: defaultdict[RegionId, list[int]] = defaultdict(list)
-    latest: dict[InodeNumber, dict[RegionId, LogIndex]] = {}  # of each region, that has had a bearing on it
+    latest: dict[InodeNumber, dict[RegionId, LogIndex]] = {}  # per inode: each region's last change that affected it
     for place, one in enumerate(changes):
         bearing = _joined(latest.get(number, {}) for number in entangling.opposed(one.touched))
         for region, index in bearing.items():
@@ -117,23 +118,27 @@ def _joined(vectors: Iterable[dict[RegionId, LogIndex]]) -> dict[RegionId, LogIn
 
 
 def _is_ahead_of_cursors(state: State) -> bool:
-    """Whether a realm of ours is a copy itself, and has more than the cursors say."""
+    """Return whether a local primary realm is itself a copy and is ahead of the cursors."""
     ours = _merging_of(state, state.volume.region)
     return any(realm in ours and index > one.applied for one in others(state) for realm, index in one.merged)
 
 
 def _changed(state: State, rows: Iterable[bytes]) -> Iterable[LogIndex]:
-    """When those of them were put that a whole sync sends by their indices."""
+    """Yield the change indexes of those rows that a full resync selects by index (inodes and extents)."""
     for key in rows:
         if key[:1] in b"IE" and (raw := state.store.get(key)) is not None:
             yield (records.INODE if key[:1] == b"I" else records.EXTENT).decode(raw).changed
 
 
-# ---- who copies ----
+# ---- the copying region ----
 
 
 def copy_anew(state: State, op: CopyAnew) -> Done:
-    """Raises NamespaceRefusal(ENOENT): that is no other region which is the home of an active-active realm."""
+    """Schedule a fresh copy of a region's active-active realms.
+
+    Raises:
+        NamespaceRefusal: ENOENT unless it is another region and the primary of an active-active realm.
+    """
     if op.region not in {one.id for one in others(state)} or not _merging_of(state, op.region):
         raise NamespaceRefusal(errno.ENOENT)
     taking_over.copy_all(state, op.region)
@@ -141,10 +146,11 @@ def copy_anew(state: State, op: CopyAnew) -> Done:
 
 
 def turn(state: State) -> int:
-    """Of regions that have to copy, those with the lowest do, and the others merge on for them. 0: we have not.
+    """Return this region's turn to copy, or 0 if it has nothing to copy.
 
-    First are all that are the home of no such realm: nobody needs more of them than pledges, and one that has just
-    joined has no changes to go on from.
+    The regions with the lowest turn copy while the others keep merging. Regions that are not the primary of any
+    active-active realm go first: others need only their pledges, and a region that has just joined has no changes to
+    continue from.
     """
     if not merging.copied_from(state) or region_rows.is_witness(state):
         return 0
@@ -153,21 +159,26 @@ def turn(state: State) -> int:
 
 
 def says_word(state: State) -> bool:
-    """Whether we are to Confirm for a region that waits for a cut, though nothing has changed; who copies pledges.
+    """Return whether to log a Confirm for a region that is waiting for a cut, even though nothing has changed.
 
-    Its home may have passed our last word by in a copy of its own. And it may have a cursor beyond our last row, of a
-    whole sync that has not ended, where no feed takes its home.
+    That region's primary may have skipped the last Confirm during a copy of its own. The waiting region may also have a
+    cursor beyond the last local outbox row, left by an unfinished full resync, which no feed lets its primary reach. A
+    region that is copying sends a pledge instead.
     """
     return merging.has_merging(state) and not (merging.copied_from(state) or region_rows.is_witness(state))
 
 
 def is_behind(state: State, turns: Iterable[int]) -> bool:
-    """Whether one of these turns is before ours."""
+    """Return whether any of `turns` comes before this region's turn."""
     return any(0 < one < turn(state) for one in turns)
 
 
 def put_off(state: State, op: PutOffCopy) -> Done:
-    """Raises NamespaceRefusal(ENOENT): that is no other region with data."""
+    """Defer or resume the copy from a region.
+
+    Raises:
+        NamespaceRefusal: ENOENT unless it is another region that stores data.
+    """
     if op.region not in {one.id for one in others(state)}:
         raise NamespaceRefusal(errno.ENOENT)
     if op.is_put_off:
@@ -178,9 +189,10 @@ def put_off(state: State, op: PutOffCopy) -> Done:
 
 
 def lacks_ours(state: State, opening: Transfer) -> bool:
-    """Whether a home has still to fetch what our users did in its realms: till then its rows must not replace ours.
+    """Return whether a primary has yet to fetch local changes to its realms.
 
-    Its snapshot says so, for one that has to copy from us acknowledges nothing.
+    Until it has, its rows must not replace the local ones. This is read from its snapshot, because a region that has to
+    copy from this one sends no acknowledgments.
     """
     its = _merging_of(state, opening.region)
     rows = outbox.shipped(state, dict(opening.seen).get(state.volume.region, LogIndex(0)), 0, 1 << 62)
@@ -190,7 +202,10 @@ def lacks_ours(state: State, opening: Transfer) -> bool:
 
 
 def stranded_at(state: State, home: RegionRecord) -> list[RegionRecord]:
-    """Removed regions of which a home of active-active realms has more, by its last word: only a copy brings that."""
+    """Return the removed regions for which an active-active primary last reported more changes than are here.
+
+    Only a copy can deliver those changes.
+    """
     if home.torn or not _merging_of(state, home.id):
         return []
     its = dict(merge_rows.heard(state, home.id).seen)
@@ -198,7 +213,10 @@ def stranded_at(state: State, home: RegionRecord) -> list[RegionRecord]:
 
 
 def is_enough(state: State, opening: Transfer) -> bool:
-    """Whether a cut has every change that cannot come again: ours, those that we have had, and those of the removed."""
+    """Return whether a cut includes every change that cannot be delivered again.
+
+    These are the local changes, those already received, and those of removed regions.
+    """
     if opening.cut is None or opening.cut.unsettled is None:
         return False
     gone = {one.id for one in region_rows.regions(state) if not one.is_present}
@@ -209,13 +227,16 @@ def is_enough(state: State, opening: Transfer) -> bool:
 
 
 def _had(state: State, region: RegionRecord) -> LogIndex:
-    """Its last change that will not come again: that was merged here, or passed by with an earlier cut."""
+    """Return a region's last change that will not be resent: it was merged, or skipped with an earlier cut."""
     passed = max((index for _, index in region.merged), default=LogIndex(0))
     return max(merge_rows.heard(state, region.id).newest, min(passed, region.applied))
 
 
 def to_ask(state: State, opening: Transfer) -> Seen:
-    """Who has to say that its outbox is whole behind an index: before a region knew of us, it kept nothing for us."""
+    """Return the regions that must confirm that their outbox is complete after an index, with that index.
+
+    A region retains nothing for this one until it learns that this one exists.
+    """
     upto = dict(_settled(opening))
     return tuple((one.id, upto.get(one.id, LogIndex(0))) for one in others(state) if not one.applied)
 
@@ -225,41 +246,44 @@ def _told(op: Transfer) -> Seen:
 
 
 def _settled(op: Transfer) -> Seen:
-    """Of each region: up to where its changes are in the cut."""
+    """Return, for each region, the index up to which the cut includes its changes."""
     unsettled = dict(() if op.cut is None else op.cut.unsettled or ())
     return tuple((one, LogIndex(unsettled[one] - 1) if one in unsettled else upto) for one, upto in _told(op))
 
 
 def check(state: State, op: Transfer) -> None:
-    """Raises NamespaceRefusal: the cut cannot be so, or is not (any more) of the realms that are to be copied.
+    """Validate the cut of a Transfer.
 
-    ETIME: our next change would have to be stamped far ahead of our clock.
+    Raises:
+        NamespaceRefusal: EINVAL if the cut is inconsistent.
+        NamespaceRefusal: ESTALE if the copy is deferred or no longer covers the realms to be copied.
+        NamespaceRefusal: ETIME if the next local change would have to be stamped far ahead of the local clock.
     """
     if op.through and op.region in merging.copied_from(state) - merging.held_up_by(state):
-        raise NamespaceRefusal(errno.ESTALE, "the copy is put off: changes have been passed by that it may lack")
+        raise NamespaceRefusal(errno.ESTALE, "the copy is deferred: it may lack changes that have been skipped since")
     if op.cut is None:
         return
     told = dict(_told(op))
     is_within = all(0 < first <= told.get(region, 0) for region, first in op.cut.unsettled or ())
     if not (is_within and 0 <= op.cut.steady <= op.upto):
-        raise NamespaceRefusal(errno.EINVAL, "its cut is not within what it has")
+        raise NamespaceRefusal(errno.EINVAL, "the cut is outside the source region's replication position")
     if op.cut.clock > state.time + merging.AHEAD_NS_MAX:
-        raise NamespaceRefusal(errno.ETIME, f"its clock is {op.cut.clock - state.time} ns ahead")
+        raise NamespaceRefusal(errno.ETIME, f"the source region's clock is {op.cut.clock - state.time} ns ahead")
     if op.through:
         ours = {realm for realm, home in to_be_copied(state) if home == op.region}
         is_all = ours <= {one.id for one in op.realms if one.home == op.region}
         if not (is_all and op.region in merging.copied_from(state)):
-            raise NamespaceRefusal(errno.ESTALE, "an active-active directory has come to it or left it meanwhile")
+            raise NamespaceRefusal(errno.ESTALE, "the source region gained or lost an active-active directory")
 
 
 def to_be_copied(state: State) -> set[tuple[RealmId, RegionId]]:
-    """Active-active realms whose rows are to come, each with its home."""
+    """Return (realm, primary) for each active-active realm whose rows must be copied."""
     live = (one for one in region_rows.realms(state).values() if one.merges and one.root)
     return {(one.id, one.home) for one in live if region_rows.is_copied(state, one)}
 
 
 def begin(state: State, op: Transfer, told: Cut) -> None:
-    """What we remember of these realms goes with their rows; no change of ours will go before what the home has."""
+    """Start a copy: drop the change history of its realms, and pledge to order local changes after the cut."""
     forgetting.forget_realms(state, _merging_of(state, op.region))
     said = merge_rows.heard(state, state.volume.region)
     pledged = tuple((region, index) for region, index in _told(op) if region != state.volume.region)
@@ -270,11 +294,14 @@ def begin(state: State, op: Transfer, told: Cut) -> None:
 
 
 def end(state: State, op: Transfer, home: RegionRecord) -> None:
-    """All rows are here. The home stays torn if changes of its own are to come: another whole sync merges them."""
+    """Finish a copy once all rows have arrived.
+
+    The primary stays partially resynced if some of its own changes are outstanding; another full resync merges them.
+    """
     copied, upto = _merging_of(state, op.region), dict(_settled(op))
     region_rows.put_region(state, replace(home, merging=True, basis=((op.region, op.upto),), copied=()))
     homes, had = {one.home for one in region_rows.realms(state).values()}, taking_over.seen(state)
-    if all_apply_as(state, WITH_TURNS):  # any may have become one by a word that the copy's home has not taken in
+    if all_apply_as(state, WITH_TURNS):  # any region may have become a primary without the source knowing yet
         homes |= {one.id for one in others(state)}
     for one in [one for one in region_rows.regions(state) if one.id != state.volume.region]:
         merged = dict(one.merged) | dict.fromkeys(copied, upto.get(one.id, LogIndex(0)))
@@ -284,13 +311,14 @@ def end(state: State, op: Transfer, home: RegionRecord) -> None:
             now = replace(now, torn=False, basis=(), marks=((op.upto, state.index),))
         region_rows.put_region(state, now)
         if one.id != op.region and one.id in homes and now.applied > one.applied:
-            taking_over.tear(state, one.id, had)  # what it did at home meanwhile was not in these rows
+            taking_over.tear(state, one.id, had)  # these rows lacked its changes to its own realms
 
 
 def _cursor(state: State, region: RegionRecord, copied: set[RealmId]) -> LogIndex:
-    """As far as every active-active realm has its changes: the rest comes, and each takes what it lacks.
+    """Return the new cursor for a region: the index up to which every active-active realm has its changes.
 
-    Nothing comes of a region that was removed, and nobody is to wait for it: as far as any realm has them.
+    Later changes are delivered again, and each realm takes those that it lacks. A removed region sends nothing more and
+    must not be waited for, so its cursor is the furthest index of any realm.
     """
     merged = dict(region.merged)
     every = [one.id for one in region_rows.realms(state).values() if one.merges and one.root]
@@ -302,7 +330,7 @@ def _cursor(state: State, region: RegionRecord, copied: set[RealmId]) -> LogInde
 
 
 def others(state: State) -> list[RegionRecord]:
-    """The regions whose words a cut needs, or an agreement: all others with data."""
+    """Return all other regions that store data. A cut or a reconfiguration needs their acknowledgments."""
     return [one for one in region_rows.regions(state) if one.has_data and one.id != state.volume.region]
 
 

@@ -1,12 +1,12 @@
-"""What a change of an active-active realm has to do with: only where two have something in common does order count.
+"""Commutativity of active-active changes: order matters only between changes that overlap.
 
-A change has an inode *whole*, or it *shares* a directory: it gives or takes names there, or sets attributes that
-nothing inherits. Then it has these names whole, or the attributes. Two that share a directory come to the same in
-either order, but for its counts, which are sums, and its times, which are the later one's. So neither is taken back for
-the other (ADR 29).
+A change either holds an inode *exclusively* or *shares* a directory. It shares a directory when it adds or removes
+entries, or sets attributes that nothing inherits; it then holds only those entries or attributes exclusively. Two
+changes that share a directory give the same result in either order, apart from the directory's counts, which are sums,
+and its times, which come from the later change. Neither is therefore rolled back for the other (ADR 29).
 
-Rules: a share, a name and a directory's attributes have numbers that no inode has, and rows in table W as inodes have.
-What a change that shares remembers of the directory's row is true only in the fields that it set itself.
+Shares, entry names and directory attributes are given numbers that no inode has, and have rows in table W just as
+inodes do. The undo record of a sharing change is valid only for the directory fields that the change set itself.
 """
 
 import stat
@@ -36,13 +36,13 @@ from dwd.namespace.merge_rows import ChangeRecord, Touch, TouchRecord, change_at
 from dwd.namespace.state import State
 from dwd.namespace.undo import Undo
 
-_ATTRIBUTES: Final = b""  # of a directory: they count as one more name in it, which nothing else can have
+_ATTRIBUTES: Final = b""  # a directory's attributes count as one more entry, under a name that no entry can have
 _TIMES: Final = ("mtime", "ctime")
 _Before: TypeAlias = dict[bytes, bytes | None]
 
 
 def foreseen(state: State, one: Change) -> set[InodeNumber]:
-    """What a change will have to do with, as far as that can be said before it is applied."""
+    """Return the table W numbers that a change will touch, as far as they are known before it is applied."""
     if not merge_rows.is_by_name(state):
         return named(one)
     places = {(merge_rows.directory_of(state, parent), name) for parent, name in _places(one.operation)}
@@ -52,7 +52,7 @@ def foreseen(state: State, one: Change) -> set[InodeNumber]:
 def touched(
     state: State, one: Change, undo: Undo, touches: dict[InodeNumber, TouchRecord]
 ) -> dict[InodeNumber, TouchRecord]:
-    """What a change that was just applied had to do with, and what it was to each."""
+    """Return the table W numbers that a change has just touched, and how it touched each."""
     if merge_rows.is_by_name(state):
         return _apart(state, one, undo, touches)
     return dict.fromkeys(_all(one, undo), TouchRecord(state.index)) | touches
@@ -65,7 +65,7 @@ def _all(one: Change, undo: Undo) -> set[InodeNumber]:
 def _apart(
     state: State, one: Change, undo: Undo, touches: dict[InodeNumber, TouchRecord]
 ) -> dict[InodeNumber, TouchRecord]:
-    """With shares in the place of those directories that it does not have whole."""
+    """Return the touched numbers, substituting a share for each directory that is not held exclusively."""
     whole, names = _subjects(state, one), set(undo.names)
     whole |= {InodeNumber(keys.number_of(key)) for key in undo.before if key[:1] not in b"ID"}
     whole |= {number for number, touch in touches.items() if touch.what != Touch.FILLED}
@@ -90,13 +90,13 @@ def _places(operation: Shippable) -> list[tuple[InodeNumber, bytes]]:
 
 
 def _subjects(state: State, one: Change) -> set[InodeNumber]:
-    """What it is about, and not merely in: also by the numbers of today."""
+    """Return the inodes that a change acts on, excluding mere parents, under their original and current numbers."""
     about = (named(one) - {parent for parent, _ in _places(one.operation)}) | (set(one.meant) - {NOBODY})
     return about | {merge_rows.directory_of(state, number) for number in about}
 
 
 def _adorned(state: State, operation: Shippable, undo: Undo) -> InodeNumber:
-    """The directory whose attributes it sets, if what is made in there does not depend on them; else nobody."""
+    """Return the directory whose attributes are set, unless new children depend on them; otherwise NOBODY."""
     if not isinstance(operation, SetAttributes | SetXattr | RemoveXattr):
         return NOBODY
     inode = state.find_inode(merge_rows.directory_of(state, operation.number))
@@ -113,13 +113,13 @@ def _inherited_group(directory: Inode) -> int | None:
 
 
 def _was(before: _Before, number: InodeNumber) -> Inode | None:
-    """An inode before a change; None: that did not change it, or made it."""
+    """Return an inode as it was before a change, or None if the change created it or left it untouched."""
     raw = before.get(keys.inode(number))
     return None if raw is None else records.INODE.decode(raw)
 
 
 def entangled(state: State, first: Stamp, numbers: Iterable[InodeNumber]) -> set[Stamp]:
-    """Changes behind a stamp that have to do with these, or with what such changes have to do with."""
+    """Return the changes from stamp `first` on that overlap `numbers`, directly or transitively."""
     found: set[Stamp] = set()
     known = opposed(numbers)
     pending = list(known)
@@ -134,7 +134,10 @@ def entangled(state: State, first: Stamp, numbers: Iterable[InodeNumber]) -> set
 
 
 def opposed(numbers: Iterable[InodeNumber]) -> set[InodeNumber]:
-    """Who shares a directory is in the way of who has it whole; and that one of everybody."""
+    """Return the numbers that conflict with these.
+
+    A share conflicts only with exclusive use of its directory. Exclusive use conflicts with both.
+    """
     found: set[InodeNumber] = set()
     for number in numbers:
         if keys.is_name(number):
@@ -146,7 +149,7 @@ def opposed(numbers: Iterable[InodeNumber]) -> set[InodeNumber]:
 
 
 def _behind(state: State, number: InodeNumber, first: Stamp) -> Iterator[Stamp]:
-    """Changes from a stamp on that have a row for this number. One by one: mostly the first is enough."""
+    """Yield the changes from `first` on that touch `number`, reading one row at a time: one usually suffices."""
     start, end = keys.touch(number, first), keys.rows_of(b"W", number)[1]
     while (row := next(state.store.range(start, end, 1), None)) is not None:
         yield keys.stamp_of(row[0])
@@ -154,7 +157,10 @@ def _behind(state: State, number: InodeNumber, first: Stamp) -> Iterator[Stamp]:
 
 
 def step_in(state: State, one: Change, numbers: Iterable[InodeNumber], before: _Before) -> None:
-    """A change was applied after some that are behind it: their times stay, and they remember its own instead."""
+    """Insert a change before later ones that share its directories.
+
+    The directories keep the later changes' times, and the undo records of those changes take this change's times.
+    """
     for was in _shared(numbers, before):
         its = state.inode(was.number)
         handed = _hand_on(state, one.stamp, its, _fields(one.operation, before, was.number))
@@ -164,7 +170,7 @@ def step_in(state: State, one: Change, numbers: Iterable[InodeNumber], before: _
 
 
 def step_out(state: State, stamp: Stamp, record: ChangeRecord) -> _Before:
-    """The rows as they are to be without a change, while those behind it stay that share a directory with it."""
+    """Return the rows that undo a change while keeping the later changes that share a directory with it."""
     before = dict(record.before)
     for was in _shared(record.touched, before):
         fields = _fields(record.operation, before, was.number)
@@ -175,13 +181,13 @@ def step_out(state: State, stamp: Stamp, record: ChangeRecord) -> _Before:
 
 
 def _shared(numbers: Iterable[InodeNumber], before: _Before) -> list[Inode]:
-    """The directories that a change shared and changed, as it remembers them."""
+    """Return the prior state of the directories that a change shared and modified."""
     found = (_was(before, directory) for directory in map(keys.shared_by, numbers) if directory)
     return [was for was in found if was is not None]
 
 
 def _fields(operation: Shippable, before: _Before, directory: InodeNumber) -> tuple[str, ...]:
-    """Those that a change has set of a directory which it shared."""
+    """Return the fields that a change set on a directory that it shared."""
     if keys.inode(directory) not in before:
         return ()
     if _entries(before, directory):
@@ -191,7 +197,10 @@ def _fields(operation: Shippable, before: _Before, directory: InodeNumber) -> tu
 
 
 def _hand_on(state: State, stamp: Stamp, directory: Inode, fields: tuple[str, ...]) -> dict[str, int]:
-    """Have the next change that sets each time of a directory remember it so; says what they remembered until now."""
+    """Write each of a directory's times into the undo record of the next change that sets it.
+
+    Return the values that those records held before.
+    """
     key, left = keys.inode(directory.number), [field for field in _TIMES if field in fields]
     handed: dict[str, int] = {}
     for later in _behind(state, keys.share_of(directory.number), stamp):
@@ -218,7 +227,7 @@ def _entries(before: _Before, directory: InodeNumber) -> list[bytes]:
 
 
 def _counted_back(state: State, directory: Inode, before: _Before) -> Inode:
-    """With the names that it had before a change in the place of those that this left."""
+    """Return the directory with its entry and link counts adjusted for undoing a change's entries."""
     size, links = directory.size, directory.links
     for key in _entries(before, directory.number):
         for raw, sign in ((before[key], 1), (state.store.get(key), -1)):

@@ -1,8 +1,8 @@
-"""Epochs: every start of a daemon has one, and knows by it which segments are its own.
+"""Epochs, which identify each start of a daemon and the segments written during it.
 
-Rules: an epoch is given once. A segment is committed only while its epoch is the last one of the node that opened it,
-and that node was not removed: what an earlier start of that node left on bricks, or a node that went, may be swept, and
-a command of it that comes late must not name it.
+An epoch is issued only once. A segment can be committed only while its epoch is the latest of the node that opened it,
+and that node has not been removed. Shards left on bricks by an earlier start or by a removed node may be swept, so a
+late command must not refer to them.
 """
 
 import errno
@@ -17,7 +17,7 @@ from dwd.namespace.state import State
 
 
 def open_epoch(state: State, op: OpenEpoch) -> Done:
-    """Give the next epoch to a node."""
+    """Issue the next epoch to a node."""
     epoch = Epoch(state.volume.epoch + 1)
     state.volume.epoch = epoch
     if op.node:
@@ -33,12 +33,16 @@ def _opener(state: State, epoch: Epoch) -> NodeId:
 
 
 def epoch_opener(state: State, epoch: Epoch) -> NodeId:
-    """The node that opened an epoch; those of before there were several are the first node's."""
+    """Return the node that opened an epoch. Epochs from before multi-node support belong to the first node."""
     return _opener(state, epoch) or FIRST_NODE
 
 
 def check_epoch(state: State, segment: Segment | None) -> None:
-    """Raises NamespaceRefusal(ESTALE): the daemon that wrote this segment has started anew since."""
+    """Check that a segment's epoch is still current.
+
+    Raises:
+        NamespaceRefusal: ESTALE if the daemon that wrote it has since restarted or been removed.
+    """
     if segment is None:
         return
     if is_over(state, segment_epoch(segment.id)):
@@ -46,11 +50,11 @@ def check_epoch(state: State, segment: Segment | None) -> None:
 
 
 def is_over(state: State, epoch: Epoch) -> bool:
-    """Whether the node that opened it has opened another, or was removed: no segment of it is committed any more."""
+    """Return whether an epoch's node has opened a newer one or was removed, so its segments cannot commit."""
     node = state.find_node(epoch_opener(state, epoch))
     if node is not None and not node.is_present:
         return True
     if epoch == state.volume.epoch:
-        return False  # the last of all: in a group of one it always is
+        return False  # the latest epoch overall, which is always the case on a single node
     newest = state.newest_epoch(_opener(state, epoch))
     return newest is not None and newest != epoch

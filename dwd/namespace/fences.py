@@ -1,4 +1,4 @@
-"""A record is changed by who has read it as it is: what was decided from an older one is too late, and is refused."""
+"""Optimistic version checks: an update based on an outdated read of a record is refused."""
 
 import errno
 from typing import Protocol
@@ -8,7 +8,7 @@ from dwd.model.ids import LogIndex
 
 
 class _Record(Protocol):
-    """Of any table."""
+    """A record of any table."""
 
     @property
     def changed(self) -> LogIndex:
@@ -16,9 +16,13 @@ class _Record(Protocol):
 
 
 def check_seen(seen: LogIndex | None, known: _Record | None) -> None:
-    """Raises NamespaceRefusal(ESTALE): another record stands there than whoever decided this has seen.
+    """Check that a record has not changed since the proposer read it.
 
-    `seen` is that record's last change, 0 if there was none; None: whatever stands there (in older logs).
+    `seen` is the record's change index at that time, or 0 if it did not exist. None, found in older logs, skips the
+    check.
+
+    Raises:
+        NamespaceRefusal: ESTALE if the record has changed.
     """
     if seen is not None and seen != (0 if known is None else known.changed):
         raise NamespaceRefusal(errno.ESTALE)

@@ -1,7 +1,7 @@
-"""Bytes of files: which extents hold them, and what a change of them frees.
+"""File data: the extents that hold it, and the space that a change frees.
 
-Extents of one file never overlap (invariant N2) and never reach beyond its size; a gap is a hole.
-A segment's `live` counts the bytes that extents point at; at 0 it is garbage (N3).
+The extents of a file never overlap (invariant N2) and never extend beyond its size; a gap is a hole. A segment's `live`
+field counts the bytes that extents refer to, and at 0 the segment is garbage (N3).
 """
 
 from collections import Counter
@@ -22,12 +22,12 @@ from dwd.namespace.outcomes import Done
 from dwd.namespace.queries import extents_within
 from dwd.namespace.state import State
 
-_PAGE_ROWS = 1024  # read at a time, so that a truncate of a large file needs bounded memory
-_REAP_ROWS = 512  # removed by one Reap: whoever waits for an fsync waits behind it, some milliseconds
+_PAGE_ROWS = 1024  # rows read at a time, so that truncating a large file uses bounded memory
+_REAP_ROWS = 512  # rows removed per Reap; an fsync queued behind it waits a few milliseconds
 
 
 class ExtentEdit:
-    """Changes of extents by one command; finish() settles what segments, inline bytes and counters come to."""
+    """The extent changes of one command. finish() updates the segment, inline and volume counters."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -35,10 +35,10 @@ class ExtentEdit:
         self._inline: Counter[InodeNumber] = Counter()
         self._missing: dict[InodeNumber, int] = {}
         self._stored = 0
-        self._lifted: list[tuple[InodeNumber, int, int]] = []  # from where to where bytes were missing
+        self._lifted: list[tuple[InodeNumber, int, int]] = []  # (inode, start, end) of removed placeholders
 
     def put(self, number: InodeNumber, offset: int, extent: Extent) -> None:
-        """Lay an extent where nothing is."""
+        """Write an extent into an empty range."""
         self._state.put_extent(number, offset, extent)
         if extent.inline:
             self._count_unstored(number, extent, extent.length)
@@ -52,7 +52,7 @@ class ExtentEdit:
             self._inline[number] += length
 
     def drop(self, number: InodeNumber, extent: Extent, length: int) -> None:
-        """`length` bytes of an extent are no longer pointed at."""
+        """Account for `length` bytes of an extent no longer being referenced."""
         if extent.inline:
             self._count_unstored(number, extent, -length)
         else:
@@ -60,29 +60,29 @@ class ExtentEdit:
             self._freed[extent.segment] += length
 
     def share(self, number: InodeNumber, offset: int, extent: Extent) -> None:
-        """Lay an extent whose bytes are in a segment that is in use, where nothing is."""
+        """Write an extent that refers to a segment already in use into an empty range."""
         self.put(number, offset, extent)
         self.name_again(extent)
 
     def name_again(self, extent: Extent) -> None:
-        """An extent that is put names bytes that others name, or have named."""
+        """Account for a new reference to segment data that is, or was, referenced elsewhere."""
         if not extent.inline:
             self._freed[extent.segment] -= extent.length
 
     def hold(self, extent: Extent) -> None:
-        """Keep the bytes of an extent that was laid over, although no file has it."""
+        """Keep the data of an overwritten extent live although no file refers to it."""
         if not extent.inline:
             self._stored += extent.length
             self._freed[extent.segment] -= extent.length
 
     def release(self, extent: Extent) -> None:
-        """Keep them no longer."""
+        """Release data that was kept live by hold()."""
         if not extent.inline:
             self._stored -= extent.length
             self._freed[extent.segment] += extent.length
 
     def lift(self, number: InodeNumber, offset: int) -> None:
-        """Take away the extent that begins at `offset`, if there is one, for a change that is taken back."""
+        """Remove the extent that begins at `offset`, if any, as part of a rollback."""
         extent = self._state.find_extent(number, offset)
         if extent is not None:
             self.drop(number, extent, extent.length)
@@ -91,7 +91,7 @@ class ExtentEdit:
                 self._lifted.append((number, offset, offset + extent.length))
 
     def taken_back(self) -> None:
-        """All extents are as before that change: covered bytes stay where missing ones stand again."""
+        """Finish a rollback, keeping shadowed extents only where placeholders have been restored."""
         lifted, self._lifted = self._lifted, []
         for number, start, end in lifted:
             position = start
@@ -102,7 +102,7 @@ class ExtentEdit:
             self._end_covered(number, position, end)
 
     def remove(self, number: InodeNumber, offset: int, extent: Extent) -> None:
-        """Take away an extent that is there."""
+        """Remove an existing extent."""
         self.drop(number, extent, extent.length)
         self._state.delete(keys.extent(number, offset))
         if extent.missing:
@@ -113,9 +113,10 @@ class ExtentEdit:
             self.release(extent)
 
     def cut(self, number: InodeNumber, start: int, end: int, *, covers: bool = False) -> int:
-        """Make [start, end) of a file a hole; says how many bytes extents held there.
+        """Punch a hole in [start, end) of a file and return the number of extent bytes removed.
 
-        `covers`: missing bytes will be laid there, and those that go are kept under them, if they are promised.
+        `covers` means that a placeholder will be written there. If the realm guarantees that acknowledged data
+        survives, the removed data is then kept as shadowed extents.
         """
         state = self._state
         before = state.extent_at(number, start)
@@ -130,7 +131,7 @@ class ExtentEdit:
                 removed += self._cut_one(number, offset, extent, (start, end), covers=covers)
             if len(page) < _PAGE_ROWS:
                 break
-            start = page[-1][0] + 1  # a store walks over what was removed until it is flushed
+            start = page[-1][0] + 1  # a store scans over deleted rows until it is flushed
         return removed
 
     def _cut_one(self, number: InodeNumber, offset: int, extent: Extent, hole: tuple[int, int], *, covers: bool) -> int:
@@ -154,7 +155,7 @@ class ExtentEdit:
         return last - first
 
     def finish(self) -> None:
-        """Settle segments, inline counts and the volume's counters."""
+        """Update the live counts of segments, the inline and missing counts, and the volume counters."""
         state = self._state
         if state.undo is None:
             settle(state, self._freed)
@@ -179,7 +180,7 @@ def _count_missing(state: State, number: InodeNumber, delta: int) -> None:
 
 
 def settle(state: State, freed: Counter[SegmentId]) -> None:
-    """So many bytes of these segments are no longer pointed at."""
+    """Subtract the freed bytes from the live count of each segment."""
     for number, count in freed.items():
         if count:
             segment = state.find_segment(number)
@@ -189,7 +190,7 @@ def settle(state: State, freed: Counter[SegmentId]) -> None:
 
 
 def store_data(state: State, op: StoreData) -> Done:
-    """Lay bytes into files; those whose file is gone by now are dead on arrival."""
+    """Write data into files. Data for a file that no longer exists is dead on arrival."""
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
     placed: list[Placed] = []
@@ -206,7 +207,7 @@ def store_data(state: State, op: StoreData) -> Done:
 
 
 def _keep_new_segment(state: State, segment: Segment | None, placed: list[Placed]) -> None:
-    """Kept before the edit is settled: a range that covers another of the same command frees bytes of it."""
+    """Record the new segment. Call this before finish(): ranges of one command may overwrite each other."""
     if segment is not None:
         live = sum(p.length for p in placed)
         invariant(live <= segment.length, "N3", segment)
@@ -216,7 +217,7 @@ def _keep_new_segment(state: State, segment: Segment | None, placed: list[Placed
             state.put_contents(segment.id, tuple(placed))
 
 
-Pieces: TypeAlias = list[tuple[int, Extent]]  # with their offsets in the file
+Pieces: TypeAlias = list[tuple[int, Extent]]  # (file offset, extent)
 
 
 def _pieces(state: State, data: FileData, segment: Segment | None) -> Pieces:
@@ -230,11 +231,11 @@ def _pieces(state: State, data: FileData, segment: Segment | None) -> Pieces:
 
 
 def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pieces) -> Inode:
-    """Put pieces in place of what stands there, and the file's times as the data says them."""
+    """Write `pieces` over a file's existing data and set the file's times from `data`."""
     size, allocated = inode.size, inode.allocated
     for offset, extent in pieces:
         if not extent.length:
-            continue  # an empty extent would stand in the place of what begins there
+            continue  # an empty extent would replace the extent that begins there
         end = offset + extent.length
         if offset < size:
             allocated -= edit.cut(inode.number, offset, end, covers=extent.missing)
@@ -249,7 +250,7 @@ def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pi
 
 
 def resize(state: State, inode: Inode, size: int) -> Inode:
-    """Cut off what lies beyond, or let a hole follow."""
+    """Truncate a file, or extend it with a hole."""
     allocated = inode.allocated
     if size < inode.size:
         edit = ExtentEdit(state)
@@ -259,12 +260,12 @@ def resize(state: State, inode: Inode, size: int) -> Inode:
 
 
 def relocate(state: State, op: Relocate) -> Done:
-    """Point extents at their copies; one that changed meanwhile keeps its own."""
+    """Point extents at their relocated data, skipping any extent that has changed since it was copied."""
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
     placed: list[Placed] = []
     lacking = {number for number in {move.number for move in op.moves} if state.store.get(keys.missing(number))}
-    # Now: to put one part changes the rest.
+    # Decide this first: writing one part of a placeholder changes the rest.
     filling = {move for move in op.moves if move.number in lacking and _fills(state, move)}
     for move in op.moves:
         extent = state.find_extent(move.number, move.offset)
@@ -282,7 +283,7 @@ def relocate(state: State, op: Relocate) -> Done:
 
 
 def _fills(state: State, move: Relocation) -> bool:
-    """Whether it brings bytes that are missing, as they were when it was planned; it may be a part of them."""
+    """Return whether a move fills all or part of a placeholder that is unchanged since the move was planned."""
     found = state.extent_at(move.number, move.offset)
     if found is None or not found[1].missing or found[1].changed != move.changed:
         return False
@@ -290,7 +291,7 @@ def _fills(state: State, move: Relocation) -> bool:
 
 
 def reap(state: State, op: Reap) -> Done:
-    """Delete orphans; the outcome's value says how many of them are not finished yet."""
+    """Delete orphans. The outcome's value is the number that are not yet fully deleted."""
     edit = ExtentEdit(state)
     budget, unfinished = _REAP_ROWS, 0
     for number in op.numbers:
@@ -309,7 +310,7 @@ def reap(state: State, op: Reap) -> Done:
 
 
 def _reap_extents(state: State, edit: ExtentEdit, number: InodeNumber, budget: int) -> int:
-    """Remove at most `budget` extents; says how much of it is left. An inode that waits for more keeps true counts."""
+    """Remove up to `budget` extents and return the remaining budget, keeping the inode's counts accurate."""
     if budget <= 0:
         return 0
     rows = state.extents_to_reap(number, budget)
@@ -322,7 +323,7 @@ def _reap_extents(state: State, edit: ExtentEdit, number: InodeNumber, budget: i
 
 
 def _remove_rows(state: State, bounds: tuple[bytes, bytes], budget: int) -> int:
-    """Remove at most `budget` rows; says how many."""
+    """Remove up to `budget` rows and return how many were removed."""
     if budget <= 0:
         return 0
     found = [key for key, _ in state.store.range(*bounds, budget)]
@@ -332,7 +333,7 @@ def _remove_rows(state: State, bounds: tuple[bytes, bytes], budget: int) -> int:
 
 
 def forget_segments(state: State, op: ForgetSegments) -> Done:
-    """The shards of these dead segments are gone, so their records may go."""
+    """Delete the records of dead segments whose shards have been removed."""
     for number in op.segments:
         state.delete(keys.garbage(number))
     return Done()

@@ -1,7 +1,7 @@
-"""What comes from another region, in commands that the log takes: a longer one would end the daemon (invariant R10).
+"""Batching of data from another region into commands that fit in the log.
 
-Rules: sizes are measured, and not estimated. Order is kept. All of one inode stays in one command, unless its
-attributes alone are too many for that.
+An oversized command would stop the daemon (invariant R10), so sizes are measured rather than estimated. Order is
+preserved. Everything about one inode stays in one command, unless its extended attributes alone are too large.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,11 +17,11 @@ from dwd.namespace.commands import StoreData, Transfer, encode_command
 from dwd.namespace.state import State
 
 _T = TypeVar("_T")
-_BYTES_MAX: Final = 1 * MIB - 64 * KIB  # the rest is for what a command has around its rows
+_BYTES_MAX: Final = 1 * MIB - 64 * KIB  # the remainder is for the command's other fields
 
 
 def fitting(rows: Sequence[_T]) -> tuple[_T, ...]:
-    """The first of them, as many as one command takes; at least one if there is any."""
+    """Return a prefix of `rows` that fits in one command, with at least one row unless `rows` is empty."""
     count = len(rows)
     while count > 1 and not _fits(rows[:count]):
         count //= 2
@@ -29,7 +29,11 @@ def fitting(rows: Sequence[_T]) -> tuple[_T, ...]:
 
 
 def in_parts(state: State, step: Transfer) -> Iterator[Transfer]:
-    """Rows of inodes and what goes with them; its data has no segment. Raises RegionRefused: it cannot be parted."""
+    """Split a Transfer of inode rows into commands that fit. Its data must not have a segment.
+
+    Raises:
+        RegionRefused: the Transfer is too large and cannot be split further.
+    """
     if _fits(step):
         yield step
         return
@@ -42,8 +46,8 @@ def in_parts(state: State, step: Transfer) -> Iterator[Transfer]:
     else:
         lost = sum(len(contest.names) for contest in step.contests)
         raise RegionRefused(
-            f"inode {numbers[0]} has lost {lost} names in conflicts, which are too many to copy: rename or remove "
-            "some of them there"
+            f"inode {numbers[0]} has {lost} links renamed by conflicts, too many to copy: rename or remove some "
+            "of them in the source region"
         )
     for part in parts:
         yield from in_parts(state, part)
@@ -62,7 +66,10 @@ def _only(step: Transfer, numbers: set[InodeNumber]) -> Transfer:
 
 
 def _by_attributes(state: State, step: Transfer) -> tuple[Transfer, Transfer]:
-    """Of one inode. It may be taken over between the two: so its lists come with its mode, and its count is true."""
+    """Split a single inode's Transfer in two by its extended attributes.
+
+    A failover may occur between the halves, so the ACLs travel with the mode and `xattr_bytes` is accurate after each.
+    """
     changes = sorted(step.xattrs, key=lambda change: change[1] not in {acl.ACCESS, acl.DEFAULT})
     first, rest = tuple(changes[: len(changes) // 2]), tuple(changes[len(changes) // 2 :])
     to_come = sum(_counted(name, new) - _counted(name, state.find_xattr(number, name)) for number, name, new in rest)

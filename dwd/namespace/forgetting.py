@@ -1,4 +1,4 @@
-"""What is remembered of active-active changes goes, where a whole sync puts other rows in the place of theirs."""
+"""Removal of active-active change history when a full resync replaces the rows that it describes."""
 
 from collections.abc import Set as AbstractSet
 
@@ -15,9 +15,10 @@ from dwd.namespace.state import State
 
 
 def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
-    """All rows are as another region had them: what we remember is in them, and what others did up to what it had.
+    """Drop all change history and move the cursors to the source's position, which the copied rows reflect.
 
-    So ends a copy without a cut (cuts.py), where one of the two is older: it is right if nobody wrote meanwhile.
+    This ends a copy without a cut (dwd.namespace.cuts), used when either region runs an older version. It is correct
+    only if no region wrote during the copy.
     """
     for key, raw in list(state.store.range(*keys.table(b"L"))):
         merging.forget(state, key, merge_rows.CHANGE.decode(raw))
@@ -27,7 +28,7 @@ def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
         if region in {origin, state.volume.region, *merging.copied_from(state)}:
             continue
         if region in homes and index > dict(had).get(region, 0):
-            taking_over.tear(state, region, had)  # what it did at home meanwhile was not in these rows
+            taking_over.tear(state, region, had)  # these rows lacked its changes to its own realms
         known = region_rows.find_region(state, region)
         if known is not None:
             merged = _beyond(state, origin, known, index)
@@ -37,7 +38,7 @@ def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
 def _beyond(
     state: State, origin: RegionId, region: RegionRecord, cursor: LogIndex
 ) -> tuple[tuple[RealmId, LogIndex], ...]:
-    """The realms that were not copied from `origin`, and have more of a region than its new cursor says."""
+    """Return the realms not copied from `origin` that are ahead of a region's new cursor, with their positions."""
     if not all_apply_as(state, WITH_MIXTURES):
         return ()
     before = dict(region.merged)
@@ -47,7 +48,7 @@ def _beyond(
 
 
 def forget_strays(state: State) -> None:
-    """What was merged in a realm that turned out to have one home is not taken back: that home's rows are to come."""
+    """Drop the history of realms that turned out to be single-primary: the primary's rows will replace them."""
     strayed = {one.id for one in region_rows.realms(state).values() if one.stray is not None}
     strayed -= {one.id for one in region_rows.realms(state).values() if one.merges and one.root}
     if strayed and all_apply_as(state, WITH_MIXTURES):
@@ -55,7 +56,7 @@ def forget_strays(state: State) -> None:
 
 
 def forget_realms(state: State, numbers: AbstractSet[RealmId]) -> None:
-    """The changes in these; of a write to other active-active realms as well, its part in these."""
+    """Drop the history of these realms. A write that spans other active-active realms keeps its other files."""
     for key, raw in list(state.store.range(*keys.table(b"L"))):
         record = merge_rows.CHANGE.decode(raw)
         inodes = (state.find_inode(merge_rows.directory_of(state, one)) for one in realms.touched(record.operation))
@@ -68,7 +69,7 @@ def forget_realms(state: State, numbers: AbstractSet[RealmId]) -> None:
 
 
 def _forget_files(state: State, key: bytes, record: ChangeRecord, op: StoreData, numbers: set[InodeNumber]) -> None:
-    """Remember a write as if these of its files had had a home."""
+    """Remove some files from the record of a write, as if they were in a single-primary realm."""
     its = {k: old for k, old in record.before if k[:1] in b"IE" and keys.number_of(k) in numbers}
     edit = files.ExtentEdit(state)
     for extent in merge_rows.held(replace(record, before=tuple(its.items()), source=None)):

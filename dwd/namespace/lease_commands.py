@@ -1,4 +1,4 @@
-"""What the log says of leases (DESIGN D6, ADR 21). The tags and the order of fields are a format."""
+"""Log commands for leases (ADR 21). Tags and field order are part of the stored format."""
 
 from typing import TypeAlias
 
@@ -8,31 +8,32 @@ from dwd.model.ids import InodeNumber, LeaseId
 
 
 class TakeLease(msgspec.Struct, frozen=True, array_like=True, tag=60):
-    """A session takes a lease on those of these inodes that are free for it. Value: its id; 0: none was.
+    """Grant a session a lease on those of `numbers` that are available to it.
 
-    One that `writes` may be lent `count` inode numbers with it: it covers what is made under them, too.
+    The outcome's value is the lease id, or 0 if nothing was granted. A write lease may also reserve `count` inode
+    numbers, and then covers the inodes created with them.
     """
 
     numbers: tuple[InodeNumber, ...]
     writes: bool
     count: int = 0
-    first: InodeNumber = InodeNumber(0)  # of those that are lent
+    first: InodeNumber = InodeNumber(0)  # first reserved inode number
 
 
 class ReturnLeases(msgspec.Struct, frozen=True, array_like=True, tag=61):
-    """A session has sent all that it did under these, and relies on them no more. With none: it is still sending."""
+    """Return leases whose changes the session has all sent. An empty list means that it is still sending."""
 
     ids: tuple[LeaseId, ...]
 
 
 class RecallLeases(msgspec.Struct, frozen=True, array_like=True, tag=62):
-    """Somebody waits for these: they are renewed no more."""
+    """Recall leases that another client is waiting for. They are no longer renewed."""
 
     ids: tuple[LeaseId, ...]
 
 
 class RevokeLeases(msgspec.Struct, frozen=True, array_like=True, tag=63):
-    """These were recalled, their term is over, and their holders are silent: they are in nobody's way any more."""
+    """Revoke recalled leases that have expired with their holders unresponsive. They no longer block others."""
 
     ids: tuple[LeaseId, ...]
 

@@ -1,4 +1,4 @@
-"""Table s in memory, by what each lease covers: every change and every query of a mount looks here."""
+"""An in-memory index of table s by inode, consulted for every change and query from a mount."""
 
 from bisect import bisect_right, insort
 from collections import Counter
@@ -9,41 +9,41 @@ from dwd.namespace.records import LeaseRecord, LeaseStanding
 
 
 class LeaseTable:
-    """All leases of the volume. Derived from the store, and kept alike by who changes it (leases.py)."""
+    """All leases of the volume, derived from the store and kept in sync by dwd.namespace.leases."""
 
     def __init__(self, records: Iterable[LeaseRecord]) -> None:
         self.by_id: dict[LeaseId, LeaseRecord] = {}
         self.recalled: set[LeaseId] = set()
         self.revoked: dict[LeaseId, SessionId] = {}
-        self.named = 0  # inodes, by all leases together
+        self.named = 0  # total inodes named by all leases
         self._naming: dict[InodeNumber, tuple[LeaseId, ...]] = {}
-        self._ranges: list[tuple[InodeNumber, LeaseId]] = []  # by their first numbers; no two overlap
-        self._writing: Counter[SessionId] = Counter()  # write leases, by their holders
+        self._ranges: list[tuple[InodeNumber, LeaseId]] = []  # sorted by first number; ranges never overlap
+        self._writing: Counter[SessionId] = Counter()  # write leases per holder
         for record in records:
             self.put(record)
 
     def covering(self, number: InodeNumber) -> list[LeaseRecord]:
-        """The leases that name an inode, and the one that it was made under."""
+        """Return the leases that name an inode, and the lease under which it was created."""
         found = [self.by_id[one] for one in self._naming.get(number, ())]
         lender = self.lender(number)
         return found if lender is None else [*found, lender]
 
     def lender(self, number: InodeNumber) -> LeaseRecord | None:
-        """The lease with which this number was lent."""
+        """Return the lease that reserved an inode number, or None."""
         behind = bisect_right(self._ranges, (number + 1,))
         record = self.by_id[self._ranges[behind - 1][1]] if behind else None
         return record if record is not None and number < record.end else None
 
     def has_other_writers(self, session: SessionId) -> bool:
-        """Whether another session may know more than the state."""
+        """Return whether another session holds a write lease, and so may have changes that are not in the state."""
         return len(self._writing) > (session in self._writing)
 
     def is_fenced(self, session: SessionId) -> bool:
-        """Whether a session has lost a write lease, and has not returned it yet."""
+        """Return whether a session has a revoked write lease that it has not returned yet."""
         return session in self.revoked.values()
 
     def put(self, record: LeaseRecord) -> None:
-        """Keep a lease, or how it stands now: whose it is and what it covers never change."""
+        """Add a lease or update its state. Its holder and the inodes it covers never change."""
         if record.id not in self.by_id:
             self._index(record)
         self.by_id[record.id] = record
@@ -64,7 +64,7 @@ class LeaseTable:
             self._writing[record.session] += 1
 
     def remove(self, lease: LeaseId) -> None:
-        """Forget a lease, if it is there."""
+        """Remove a lease if it exists."""
         record = self.by_id.pop(lease, None)
         if record is None:
             return

@@ -1,10 +1,13 @@
-"""Leases on inodes, as the log has them: who holds which, and what may not happen while they do (DESIGN D6, ADR 21).
+"""Replicated inode leases: their holders, and the operations that they block (ADR 21).
 
-A lease names inodes; that of a directory covers its entries, too. Nobody else changes what a read lease covers. Nobody
-else changes or reads what a write lease covers, and its holder may know more of it than the state. A lease is recalled
-for who waits, and then returned; or revoked when its holder is silent (Gray and Cheriton, "Leases", 1989). The changes
-that it had answered are refused then, and its bytes where they would go astray (note_overtaking); elsewhere they land
-late. No time is kept here: who revokes has waited (services/files/recalling.py).
+A lease names inodes; a lease on a directory also covers its entries. No other session may change what a read lease
+covers. No other session may change or read what a write lease covers, and its holder may have changes that are not yet
+in the state.
+
+A lease is recalled when another client needs it. The holder then returns it, or it is revoked if the holder is
+unresponsive (Gray and Cheriton, "Leases", 1989). After revocation, changes that the holder had acknowledged locally are
+refused. Its late writes are refused where they would do harm (note_overtaking) and applied elsewhere. This module keeps
+no time: the revoker must wait for the lease to expire (dwd.services.files.recalling).
 """
 
 import errno
@@ -38,23 +41,23 @@ from dwd.namespace.records import LeaseRecord, LeaseStanding
 from dwd.namespace.state import State
 from dwd.namespace.whiteouts import LeaveWhiteout
 
-_OWN_MAX: Final = 4  # leases of one session on one inode; every change of it looks at all that there are
-LEASED: Final = Refused(errno.EWOULDBLOCK)  # not yet: it is not kept, so the same request may be logged again
-FENCED: Final = Refused(errno.EIO)  # it was done or held back under a lease that is lost
+_OWN_MAX: Final = 4  # leases per session and inode; every change to the inode checks them all
+LEASED: Final = Refused(errno.EWOULDBLOCK)  # retry later; not recorded, so the same request may be logged again
+FENCED: Final = Refused(errno.EIO)  # the change was made or buffered under a lease that has been lost
 
 
 def table(state: State) -> LeaseTable:
-    """All leases."""
+    """Return the lease table, loading it on first use."""
     if state.known_leases is None:
         rows = state.store.range(*keys.table(b"s"))
         state.known_leases = LeaseTable(records.LEASE.decode(raw) for _, raw in rows)
     return state.known_leases
 
 
-def touched(state: State, operation: Operation) -> list[InodeNumber]:  # noqa: PLR0911 - one line a command
-    """The inodes that a mount's operation changes, or is refused for.
+def touched(state: State, operation: Operation) -> list[InodeNumber]:  # noqa: PLR0911  # one line per command
+    """Return the inodes that a mount's operation changes, or would change if it were not refused.
 
-    When a file was read last is no change here: else each reader would recall all others.
+    An atime update does not count, because otherwise every reader would recall the leases of all others.
     """
     match operation:
         case MakeNode(parent=parent):
@@ -74,13 +77,13 @@ def touched(state: State, operation: Operation) -> list[InodeNumber]:  # noqa: P
 
 
 def at(state: State, parent: InodeNumber, name: bytes) -> list[InodeNumber]:
-    """A directory, and what has a name in it."""
+    """Return a directory and, if the name exists in it, the inode that it refers to."""
     entry = state.find_entry(parent, name)
     return [parent] if entry is None else [parent, entry.number]
 
 
 def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], *, to_write: bool) -> set[LeaseId]:
-    """The leases of others that must end before a session reads these inodes, or changes them."""
+    """Return the other sessions' leases that must end before `session` can read or change these inodes."""
     leases = table(state)
     return {one.id for number in numbers for one in leases.covering(number) if _bars(one, session, to_write=to_write)}
 
@@ -90,19 +93,19 @@ def _bars(lease: LeaseRecord, session: SessionId, *, to_write: bool) -> bool:
 
 
 def hindrance(state: State, command: Command) -> Refused | None:
-    """Why a session's command may not be performed (invariant N13): LEASED, or FENCED; None: it may."""
+    """Return LEASED or FENCED if a session's command may not be applied (invariant N13), or None if it may."""
     leases = table(state)
     if not leases.by_id:
         return None
     numbers = touched(state, command.operation)
     covering = [one for number in numbers for one in leases.covering(number)]
     if command.stamp and leases.is_fenced(command.session):
-        return FENCED  # under whichever lease: it may count on one that was refused, as an unlink on a link
+        return FENCED  # under any lease: it may depend on a refused change, as an unlink depends on a link
     own = [one for one in covering if one.session == command.session]
     if isinstance(command.operation, StoreData) and _is_overtaken(own, numbers):
         return FENCED
     if any(_bars(one, command.session, to_write=True) for one in covering):
-        return FENCED if command.stamp else LEASED  # what its mount has answered cannot come later than it said
+        return FENCED if command.stamp else LEASED  # a change already acknowledged by its mount cannot be delayed
     return None
 
 
@@ -111,10 +114,11 @@ def _is_overtaken(own: list[LeaseRecord], numbers: list[InodeNumber]) -> bool:
 
 
 def note_overtaking(state: State, command: Command, outcome: Outcome) -> None:
-    """A command has come to this: on which files the late bytes of a fenced mount must not land any more.
+    """Record, after a command, which files must no longer accept late writes from a fenced mount.
 
-    Not on what another has written, cut, removed or replaced; nor on what it has itself changed in vain, for what it
-    wrote afterwards counted on that. A lease that stood until then is recalled, so that this ends.
+    These are the files that another session has written, truncated, removed or replaced, and those on which the mount's
+    own change was refused, because its later writes relied on that change. A lease that was still held is recalled, so
+    that the restriction eventually ends.
     """
     leases = table(state)
     if not leases.by_id:
@@ -129,7 +133,7 @@ def note_overtaking(state: State, command: Command, outcome: Outcome) -> None:
 
 
 def _is_lost(lease: LeaseRecord, session: SessionId, *, is_own: bool) -> bool:
-    """Whether a lease has to remember a session's change: its holder's that was refused, or another's that happened."""
+    """Return whether a lease must record a change: its holder's refused change, or another session's applied one."""
     if is_own:
         return lease.session == session and lease.writes
     return lease.session != session and lease.standing is LeaseStanding.REVOKED
@@ -150,7 +154,7 @@ def _is_file(state: State, number: InodeNumber) -> bool:
 
 
 def use_number(state: State, number: InodeNumber) -> bool:
-    """The session in hand makes something under a number; False: no lease of its own has that left."""
+    """Consume an inode number reserved by one of the current session's leases. Return False if none has it."""
     lender = table(state).lender(number)
     if lender is None or lender.session != state.session or number < lender.next_number:
         return False
@@ -159,13 +163,13 @@ def use_number(state: State, number: InodeNumber) -> bool:
 
 
 def end_those_of(state: State, session: SessionId) -> None:
-    """A session is closed."""
+    """Remove all leases of a session that is being closed."""
     for lease in [one.id for one in table(state).by_id.values() if one.session == session]:
         _remove(state, lease)
 
 
 def perform(state: State, op: OfLeases) -> Done:
-    """Change the table. Leases that are gone, or stand otherwise than the command supposes, are passed over."""
+    """Apply a lease command, skipping leases that no longer exist or are not in the expected state."""
     if isinstance(op, TakeLease):
         return _take(state, op)
     for lease in op.ids:
@@ -185,7 +189,7 @@ def _end(state: State, op: ReturnLeases | RecallLeases | RevokeLeases, record: L
                 _put(state, replace(record, standing=LeaseStanding.RECALLED))
         case RevokeLeases():
             if record.standing is LeaseStanding.RECALLED and record.writes:
-                _put(state, replace(record, standing=LeaseStanding.REVOKED))  # the fence, until it is returned
+                _put(state, replace(record, standing=LeaseStanding.REVOKED))  # acts as a fence until it is returned
             elif record.standing is LeaseStanding.RECALLED:
                 _remove(state, record.id)
         case _:
@@ -210,7 +214,11 @@ def _take(state: State, op: TakeLease) -> Done:
 
 
 def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
-    """Nor is it while somebody waits for it, or the one who asks is fenced from it or has enough leases on it."""
+    """Return whether the current session may lease an inode.
+
+    It may not while a conflicting or recalled lease covers the inode, or if the session is fenced from it or already
+    has the maximum number of leases on it.
+    """
     covering = table(state).covering(number)
     own = [one for one in covering if one.session == state.session]
     if len(own) >= _OWN_MAX or any(one.standing is LeaseStanding.REVOKED for one in own):

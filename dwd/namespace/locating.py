@@ -1,7 +1,7 @@
-"""Where bytes are, and whose they are: from a path to bricks, and from bricks back to paths.
+"""Data location queries: from a path to its bricks, and from bricks back to paths.
 
-Give it a state that does not change meanwhile (a snapshot). Everything is in pages, or streams in the order of the
-store's keys; memory is bounded by what the caller asks for.
+The state must not change during a query, so pass a snapshot. Results are paged or streamed in key order, and memory use
+is bounded by what the caller requests.
 """
 
 import errno
@@ -22,13 +22,13 @@ from dwd.namespace.queries import lookup
 from dwd.namespace.repacking import living_in
 from dwd.namespace.state import State
 
-_LINKS_FOLLOWED_MAX: Final = 40  # as Linux
-_SEGMENTS_KNOWN_MAX: Final = 1 << 16  # whose judgement is remembered; then they are judged again
+_LINKS_FOLLOWED_MAX: Final = 40  # same as Linux
+_SEGMENTS_KNOWN_MAX: Final = 1 << 16  # segment classifications cached before the cache is cleared
 
 
 @attrs.frozen
 class Portion:
-    """Bytes of a file that lie in one segment, or (None) came inline."""
+    """The part of a file stored in one segment, or inline if `segment` is None."""
 
     segment: Segment | None
     bytes: int
@@ -37,7 +37,7 @@ class Portion:
 
 @attrs.frozen
 class Exposure:
-    """The bytes of one file by what was said of their segments."""
+    """The byte counts of one file, grouped by the classification of their segments."""
 
     number: InodeNumber
     bytes: dict[int, int]
@@ -48,10 +48,10 @@ def _shown(name: bytes) -> str:
 
 
 def resolve(state: State, path: bytes) -> Inode:
-    """The inode that a path from the root leads to. Links on the way are followed, the last is not.
+    """Resolve a path from the volume root to an inode, following symbolic links except in the last component.
 
     Raises:
-        NamespaceRefusal: ENOENT, ENOTDIR, ELOOP; EXDEV for an absolute link, whose target is nobody's here.
+        NamespaceRefusal: ENOENT, ENOTDIR or ELOOP; EXDEV for an absolute link, which points outside the volume.
     """
     here, waiting, followed = state.inode(ROOT), deque(path.split(b"/")), 0
     while waiting:
@@ -59,25 +59,27 @@ def resolve(state: State, path: bytes) -> Inode:
         if name in {b"", b"."}:
             continue
         if not here.is_directory:
-            raise NamespaceRefusal(errno.ENOTDIR, f"{_shown(path)}: what stands before {_shown(name)} is no directory")
+            raise NamespaceRefusal(
+                errno.ENOTDIR, f"{_shown(path)}: the component before {_shown(name)} is not a directory"
+            )
         found = state.inode(here.parent) if name == b".." else lookup(state, here.number, name)
         if found is None:
-            raise NamespaceRefusal(errno.ENOENT, f"{_shown(path)}: the volume has no such file or directory")
+            raise NamespaceRefusal(errno.ENOENT, f"{_shown(path)}: no such file or directory in the volume")
         if not (found.is_symlink and any(waiting)):
             here = found
             continue
         followed += 1
         if followed > _LINKS_FOLLOWED_MAX:
-            raise NamespaceRefusal(errno.ELOOP, f"{_shown(path)}: too many links on the way")
+            raise NamespaceRefusal(errno.ELOOP, f"{_shown(path)}: too many levels of symbolic links")
         if found.target.startswith(b"/"):
-            leaves = f"{_shown(name)} is a link to {_shown(found.target)}, which is not followed from here"
+            leaves = f"{_shown(name)} is an absolute symbolic link to {_shown(found.target)}, which is not followed"
             raise NamespaceRefusal(errno.EXDEV, f"{_shown(path)}: {leaves}")
         waiting.extendleft(reversed(found.target.split(b"/")))
     return here
 
 
 def portions(state: State, number: InodeNumber, start: int, limit: int) -> tuple[list[Portion], int | None]:
-    """At most `limit` extents from a file offset on, by segment; and where to go on (None: that was all)."""
+    """Group up to `limit` extents from offset `start` by segment. Also return the next offset (None at the end)."""
     page = list(state.extents(number, start, FILE_BYTES_MAX, limit))
     held: Counter[SegmentId] = Counter()
     pieces: Counter[SegmentId] = Counter()
@@ -89,7 +91,7 @@ def portions(state: State, number: InodeNumber, start: int, limit: int) -> tuple
 
 
 def holders(state: State, segments: Iterable[SegmentId]) -> Iterator[tuple[SegmentId, InodeNumber, int]]:
-    """The files that have bytes in each of these segments, and how many."""
+    """Yield (segment, inode, byte count) for every file that has data in one of these segments."""
     for number in segments:
         segment = state.find_segment(number)
         if segment is None:
@@ -102,9 +104,9 @@ def holders(state: State, segments: Iterable[SegmentId]) -> Iterator[tuple[Segme
 
 
 def exposures(state: State, judge: Callable[[Segment], int], inline: int) -> Iterator[Exposure]:
-    """Every file with bytes, in the order of inodes, orphans too.
+    """Yield the classified byte counts of every file with data, including orphans, in inode order.
 
-    `judge` says something of a segment; `inline` is what is said of bytes that lie in the metadata.
+    `judge` classifies a segment; `inline` is the class of data stored in the metadata.
     """
     known: dict[SegmentId, int | None] = {}
     current, held = InodeNumber(0), Counter[int]()
@@ -125,7 +127,7 @@ def exposures(state: State, judge: Callable[[Segment], int], inline: int) -> Ite
 def _judged(
     state: State, number: SegmentId, judge: Callable[[Segment], int], known: dict[SegmentId, int | None]
 ) -> int | None:
-    """None: it has no record, which is for fsck to tell."""
+    """Return a segment's cached classification, or None if it has no record, which is left for fsck to report."""
     if number not in known:
         if len(known) >= _SEGMENTS_KNOWN_MAX:
             known.clear()
@@ -135,9 +137,9 @@ def _judged(
 
 
 def paths(state: State, numbers: Collection[InodeNumber]) -> dict[InodeNumber, bytes]:
-    """A path from the root for each of these inodes; one without a name is not in it.
+    """Return a path from the root for each inode, omitting unlinked inodes.
 
-    Only a directory knows where it is: for the others table D is read until each of them was seen.
+    Only directories record their parent, so table D is scanned until all other inodes have been found.
     """
     trails = _Trails(state)
     found: dict[InodeNumber, bytes] = {}
@@ -163,14 +165,14 @@ def _entries(state: State, bounds: tuple[bytes, bytes]) -> Iterator[tuple[InodeN
 
 
 class _Trails:
-    """Paths of directories, each found once: its parent is read until its name turns up."""
+    """A cache of directory paths. Each directory's name is found once, by scanning its parent."""
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._known: dict[InodeNumber, tuple[InodeNumber, bytes]] = {}  # whole paths would take depth² bytes
+        self._known: dict[InodeNumber, tuple[InodeNumber, bytes]] = {}  # full paths would take depth² bytes
 
     def of(self, number: InodeNumber) -> bytes:
-        """The path without a slash behind it: nothing for the root. It begins with /? if it leads in a circle."""
+        """Return a directory's path without a trailing slash: empty for the root, starting with /? for a cycle."""
         names: list[bytes] = []
         passed: set[InodeNumber] = set()
         while number != ROOT:

@@ -1,8 +1,13 @@
-"""The rows that active-active realms need beyond those of every realm: typed access, as state.py has it for the others.
+"""Typed access to the tables that only active-active realms use.
 
-L: changes that are not settled yet, in their total order. W: which inodes they touched. n: the names of each inode.
-a: directories that became one with another. h: what each region has said last. x: conflicts.
-m: since when changes share directories. p: copies that are put off.
+- L: changes that are not yet causally stable, in their total order.
+- W: the inodes that those changes touched.
+- n: the directory entries of each inode.
+- a: directories that were merged into another.
+- h: each region's last reported position.
+- x: conflicts.
+- m: the point from which changes share directories.
+- p: deferred copies.
 """
 
 from collections.abc import Iterator
@@ -23,61 +28,61 @@ from dwd.namespace.state import State
 
 
 class ChangeRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table L: a change, and the rows that it changed as they were before."""
+    """Table L: a change, with the prior values of the rows that it modified."""
 
     changed: LogIndex
-    operation: Shippable  # without bytes: these are where they were laid
-    seen: Seen  # what its region had of the others
-    meant: tuple[InodeNumber, ...]  # where its names led when it was made
+    operation: Shippable  # without its data, which remains in the extents
+    seen: Seen  # its region's version vector
+    meant: tuple[InodeNumber, ...]  # the inodes that its names resolved to when it was made
     touched: tuple[InodeNumber, ...]
     before: tuple[tuple[bytes, bytes | None], ...]
-    source: Extent | None = None  # of ours: the bytes that others fetch, wherever their files are by now
+    source: Extent | None = None  # local changes only: the data that other regions fetch, whatever became of the files
 
 
 class Touch(IntFlag):
-    """What a change was to an inode."""
+    """The ways in which a change can affect an inode."""
 
     OTHER = 0
-    CONTENT = 1  # bytes were written or cut off
-    FILLED = 2  # of a directory: it was made, or something was put into it
-    REMOVED = 4  # it lost its last name
-    UNNAMED = 8  # it lost a name
+    CONTENT = 1  # data was written or truncated
+    FILLED = 2  # a directory was created or gained an entry
+    REMOVED = 4  # the inode lost its last link
+    UNNAMED = 8  # the inode lost a link
 
 
 class TouchRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table W: what one change was to one inode."""
+    """Table W: how one change affected one inode."""
 
     changed: LogIndex
     what: int = Touch.OTHER
-    place: int = 0  # of the file among those of the change
-    parent: InodeNumber = InodeNumber(0)  # of the name that was removed
+    place: int = 0  # position of the file within the change
+    parent: InodeNumber = InodeNumber(0)  # directory of the removed entry
     name: bytes = b""
-    beside: InodeNumber = InodeNumber(0)  # the file that has what stood here before: whoever wrote this had not seen it
+    beside: InodeNumber = InodeNumber(0)  # conflict copy of the previous content, which the writer had not seen
 
 
 class HeardRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table h: the last that came of a region. All that comes now is later, and had seen no less."""
+    """Table h: the last message from a region. Every later one has a later stamp and has seen at least as much."""
 
     changed: LogIndex
     stamp: Stamp
     seen: Seen
-    newest: LogIndex  # of its changes: a Confirm is none
+    newest: LogIndex  # index of its last change, not counting Confirm
 
 
 class ConflictRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table x: a conflict, by the inode that was kept."""
+    """Table x: a conflict, keyed by the inode that was preserved."""
 
     changed: LogIndex
     kind: ConflictKind
-    time: int  # ns since 1970: of the change that found it
-    region: RegionId  # that change's
-    loser: RegionId  # whose the inode that was kept is
-    other: InodeNumber  # what has the name; 0: nothing else has it
-    is_settled: bool = False  # somebody has looked at it
+    time: int  # ns since 1970, of the change that detected the conflict
+    region: RegionId  # the region of that change
+    loser: RegionId  # the region that the preserved inode came from
+    other: InodeNumber  # the inode that holds the name; 0: none
+    is_settled: bool = False  # a user has resolved it
 
 
 def held(change: ChangeRecord) -> Iterator[Extent]:
-    """What a change has laid over or cut off, as far as it is in segments; and what others are to fetch."""
+    """Yield the segment extents that a change keeps live: those it overwrote or truncated, and its source data."""
     if change.source is not None:
         yield change.source
     for key, old in change.before:
@@ -88,20 +93,20 @@ def held(change: ChangeRecord) -> Iterator[Extent]:
 
 
 class LostRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table l: how much nobody kept. It is counted as the changes are applied: in every region alike."""
+    """Table l: the number of discarded updates, counted as changes are applied and so equal in every region."""
 
     changed: LogIndex
     updates: int
 
 
 class SharingRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table m: it is there once MergeByName was applied."""
+    """Table m: present once MergeByName has been applied."""
 
     changed: LogIndex
 
 
 class PutOffRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table p: no row of that home's active-active realms is put now, and changes of them are passed by."""
+    """Table p: a deferred copy. No rows of that primary's active-active realms are written; changes are skipped."""
 
     changed: LogIndex
 
@@ -116,35 +121,35 @@ PUT_OFF = records.Format(PutOffRecord)
 
 
 def is_by_name(state: State) -> bool:
-    """Whether changes share directories. Until then each has them whole, as older versions have it."""
+    """Return whether changes share directories. Otherwise each holds them exclusively, as in older versions."""
     return state.store.get(keys.BY_NAME) is not None
 
 
 def begin_by_name(state: State) -> None:
-    """From now on they do; what is remembered of earlier ones stays true."""
+    """Let changes share directories from now on. The records of earlier changes remain valid."""
     state.put(keys.BY_NAME, SHARING.encode(SharingRecord(state.index)))
 
 
 def is_put_off(state: State, home: RegionId) -> bool:
-    """Whether a copy from it, if one is due, holds no changes up."""
+    """Return whether any pending copy from `home` is deferred, and so does not block merging."""
     return state.store.get(keys.put_off(home)) is not None
 
 
 def change_at(state: State, stamp: Stamp) -> ChangeRecord:
-    """A change that is not settled."""
+    """Return the record of a change that is not yet causally stable."""
     raw = state.store.get(keys.change(stamp))
     invariant(raw is not None, "N11", stamp)
     return CHANGE.decode(raw or b"")
 
 
 def touches(state: State, number: InodeNumber) -> list[tuple[Stamp, TouchRecord]]:
-    """What was done to an inode, in order, as far as it is not settled."""
+    """Return the unstable changes that touched an inode, in order."""
     rows = state.store.range(*keys.rows_of(b"W", number))
     return [(keys.stamp_of(key), TOUCH.decode(raw)) for key, raw in rows]
 
 
 def touches_back(state: State, number: InodeNumber) -> Iterator[tuple[Stamp, TouchRecord]]:
-    """The same from the last one on, for who needs only a few."""
+    """Yield the same rows as touches(), newest first, for callers that need only a few."""
     start, end = keys.rows_of(b"W", number)
     while (row := state.store.last(start, end)) is not None:
         end = row[0]
@@ -152,7 +157,7 @@ def touches_back(state: State, number: InodeNumber) -> Iterator[tuple[Stamp, Tou
 
 
 def is_unsettled(state: State, number: InodeNumber) -> bool:
-    """Whether a change of an inode may still be taken back: then it is not forgotten."""
+    """Return whether a change to an inode may still be rolled back, in which case it must not be reaped."""
     return any(any(state.store.range(*keys.rows_of(b"W", one), 1)) for one in (number, keys.share_of(number)))
 
 
@@ -167,9 +172,9 @@ def _named(state: State, number: InodeNumber) -> list[tuple[InodeNumber, bytes, 
 
 
 def names(state: State, inode: Inode) -> list[tuple[InodeNumber, bytes, bytes]]:
-    """Directory and name of each name of an inode, and the name that it wanted (empty: this one).
+    """Return (directory, name, intended name) for each link to an inode. The intended name is empty if equal.
 
-    Names of before the realm was active-active are looked for when the first of them is wanted, all of them at once.
+    Entries created before the realm became active-active are all indexed at once, the first time one is needed.
     """
     found = _named(state, inode.number)
     if len(found) < (min(inode.links, 1) if inode.is_directory else inode.links):
@@ -182,12 +187,12 @@ def names(state: State, inode: Inode) -> list[tuple[InodeNumber, bytes, bytes]]:
 
 
 def put_name(state: State, number: InodeNumber, parent: InodeNumber, name: bytes, wanted: bytes) -> None:
-    """Keep a name that is not the one that was wanted."""
+    """Index a directory entry, with the name it was intended to have (empty if it has that name)."""
     state.put(keys.name(number, parent, name), records.NAME.encode(NameRecord(state.index, wanted)))
 
 
 def directory_of(state: State, number: InodeNumber) -> InodeNumber:
-    """The directory that a number stands for now. Rows that lead in a circle are followed once around."""
+    """Return the directory that a number refers to after merges. A cycle of merge rows is followed only once."""
     passed, last = {number}, number
     while (raw := state.store.get(keys.merged(last))) is not None:
         into = records.MERGED.decode(raw).number
@@ -200,35 +205,35 @@ def directory_of(state: State, number: InodeNumber) -> InodeNumber:
 
 
 def put_merged(state: State, number: InodeNumber, into: InodeNumber) -> None:
-    """A directory is one with another from now on."""
+    """Record that a directory has been merged into another."""
     state.put(keys.merged(number), records.MERGED.encode(MergedRecord(state.index, into)))
 
 
 def heard(state: State, region: RegionId) -> HeardRecord:
-    """What a region has said last."""
+    """Return a region's last reported position."""
     raw = state.store.get(keys.heard(region))
     never = Stamp(0, region, LogIndex(0))
     return HeardRecord(LogIndex(0), never, (), LogIndex(0)) if raw is None else HEARD.decode(raw)
 
 
 def put_heard(state: State, record: HeardRecord) -> None:
-    """Keep what a region has said, or we."""
+    """Store the last reported position of a region, which may be the local one."""
     state.put(keys.heard(record.stamp.region), HEARD.encode(record))
 
 
 def find_conflict(state: State, number: InodeNumber) -> ConflictRecord | None:
-    """The conflict that an inode was kept in, or None."""
+    """Return the conflict in which an inode was preserved, or None."""
     raw = state.store.get(keys.conflict(number))
     return None if raw is None else CONFLICT.decode(raw)
 
 
 def put_conflict(state: State, number: InodeNumber, record: ConflictRecord) -> None:
-    """Keep a conflict."""
+    """Store a conflict."""
     state.put(keys.conflict(number), CONFLICT.encode(record))
 
 
 def contest(state: State, number: InodeNumber) -> Contest | None:
-    """What conflicts have left of an inode; None: nothing."""
+    """Return an inode's conflict state, or None if it has none."""
     found, beside = find_conflict(state, number), tuple(one for one in _named(state, number) if one[2])
     if found is None:
         return Contest(number, None, beside) if beside else None
@@ -236,7 +241,7 @@ def contest(state: State, number: InodeNumber) -> Contest | None:
 
 
 def put_contest(state: State, told: Contest) -> None:
-    """Have it as another region has."""
+    """Store an inode's conflict state as received from another region."""
     if told.conflict is not None:
         put_conflict(state, told.number, ConflictRecord(state.index, *told.conflict))
     for parent, name, wanted in told.names:
@@ -244,25 +249,25 @@ def put_contest(state: State, told: Contest) -> None:
 
 
 def end_contest(state: State, had: Contest) -> None:
-    """Have none of it."""
+    """Clear an inode's conflict state."""
     state.delete(keys.conflict(had.number))
     for parent, name, _ in had.names:
         put_name(state, had.number, parent, name, b"")
 
 
 def lost_updates(state: State) -> int:
-    """How many versions are in no file, although nobody who saw them removed them: none, unless the last write wins."""
+    """Return the number of versions discarded by conflict resolution, normally 0 unless the last write wins."""
     raw = state.store.get(keys.LOST)
     return 0 if raw is None else LOST.decode(raw).updates
 
 
 def count_lost(state: State) -> None:
-    """One more."""
+    """Increment the number of lost updates."""
     state.put(keys.LOST, LOST.encode(LostRecord(state.index, lost_updates(state) + 1)))
 
 
 def conflicts(state: State, after: InodeNumber, limit: int) -> Iterator[tuple[InodeNumber, ConflictRecord]]:
-    """Conflicts of inodes with higher numbers than `after`, at most `limit` of them."""
+    """Yield up to `limit` conflicts whose inode numbers are greater than `after`."""
     start = keys.conflict(InodeNumber(after + 1))
     for key, raw in state.store.range(start, keys.table(b"x")[1], limit):
         yield InodeNumber(keys.number_of(key)), CONFLICT.decode(raw)

@@ -1,13 +1,14 @@
-"""Active-active realms: the same set of changes gives the same tree in every region, in whatever order they came.
+"""Merging of active-active changes, so that all regions converge regardless of the order of delivery.
 
-Rules: all changes of such realms have one total order, that of their stamps. What stands here is what they come to when
-they are applied in that order. A change that comes late is put in its place: those behind it are taken back, the last
-first, and applied again behind it ("A highly-available move operation for replicated trees", Kleppmann et al., has this
-for moves; here it is for all, so only resolving.py has to know what a change means). Those that have nothing to do
-with it stay where they are: entangling.py.
+Changes are totally ordered by their stamps, and the local state is the result of applying them in that order. When a
+change arrives late, the changes after it are rolled back, newest first, and reapplied after it. Kleppmann et al.
+describe this for moves in "A highly-available move operation for replicated trees"; here it applies to every operation,
+so only dwd.namespace.resolving needs to know what a change means. Changes that commute with the late one stay in place
+(dwd.namespace.entangling).
 
-A change is kept until it is settled: no region can send anything that goes before it, and every region has seen it.
-Never by time alone: a region that is away keeps all that it has not seen, until it is removed.
+A change is retained until it is causally stable: no region can still send anything that precedes it, and every region
+has seen it. Time alone never makes a change stable. An offline region causes everything that it has not seen to be
+retained until it returns or is removed.
 """
 
 import errno
@@ -46,35 +47,38 @@ from dwd.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.undo import Undo
 
-AHEAD_NS_MAX: Final = 60_000_000_000  # refuse: EOVERFLOW; a change from the future would win every conflict until then
-_SETTLED_AT_ONCE: Final = 1024  # changes by one command, so that it takes bounded time
-_LOOKED_AT_MAX: Final = 4096  # unsettled changes
+AHEAD_NS_MAX: Final = 60_000_000_000  # refuse: EOVERFLOW; a future-dated change would win every conflict until then
+_SETTLED_AT_ONCE: Final = 1024  # changes pruned per command, to bound its run time
+_LOOKED_AT_MAX: Final = 4096  # unstable changes examined
 _LAST: Final = Stamp((1 << 63) - 1, RegionId(REGIONS_MAX), LogIndex((1 << 63) - 1))
 
 
 def has_merging(state: State) -> bool:
-    """Whether there is any such realm here."""
+    """Return whether any realm is or was active-active."""
     return any(realm.merges for realm in region_rows.realms(state).values())
 
 
 def merging_realms(state: State) -> tuple[RealmId, ...]:
-    """All such realms, of whatever home: one that was so once is so for good, but see region_rows.end_merging."""
+    """Return all realms that are or were active-active, whatever their primary.
+
+    The property is permanent, except for region_rows.end_merging().
+    """
     return tuple(sorted(realm.id for realm in region_rows.realms(state).values() if realm.merges))
 
 
 def merges(state: State, number: RealmId) -> bool:
-    """Whether every region may change a realm, or might."""
+    """Return whether a realm is or was active-active."""
     realm = region_rows.realms(state).get(number)
     return realm is not None and realm.merges
 
 
 def merging_files(state: State, op: StoreData) -> list[InodeNumber]:
-    """Those of its files that are in such realms."""
+    """Return the files of a write that are in realms that are or were active-active."""
     return [file.number for file in op.files if merges(state, region_rows.realm_of(state, file.number))]
 
 
 def as_it_is_called(state: State, operation: Shippable) -> Shippable:
-    """With the numbers of today: a mount may know a directory by one that it had before it became one with another."""
+    """Return the operation with current directory numbers. A mount may still use a number from before a merge."""
     fields = ("parent", "new_parent") if isinstance(operation, MakeNode) else ("parent", "new_parent", "number")
     called = {field: number for field in fields if (number := getattr(operation, field, None))}
     now = {field: merge_rows.directory_of(state, number) for field, number in called.items()}
@@ -82,37 +86,40 @@ def as_it_is_called(state: State, operation: Shippable) -> Shippable:
 
 
 def copied_from(state: State) -> set[RegionId]:
-    """The homes from which rows of such realms are to come by a whole sync."""
+    """Return the primaries from which a full resync must copy active-active realms."""
     return {one.home for one in region_rows.realms(state).values() if one.merges and region_rows.is_copied(state, one)}
 
 
 def held_up_by(state: State) -> set[RegionId]:
-    """Those of them for which all changes wait: one that was passed by meanwhile might be in no cut."""
+    """Return the primaries whose pending copy blocks all merging: a change skipped meanwhile might be in no cut."""
     return {home for home in copied_from(state) if not merge_rows.is_put_off(state, home)}
 
 
 def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
-    """The regions of which we lack what another had seen when it made this: it has to wait, and all behind it."""
+    """Return the regions whose changes must arrive before `entry`, and every entry after it, can be applied."""
     if entry.meant is None:
         return set()
     have = dict(taking_over.seen(state))
     lacking = {region for region, index in entry.seen if have.get(region, 0) < index}
     if lacking and isinstance(entry.operation, Confirm) and all_apply_as(state, WITH_CUTS):
-        lacking.clear()  # it changes nothing, and may speak of what never comes (cuts.py)
-    if lacking and copied_from(state):  # what the removed did can only come by a copy, and that may wait for this
+        lacking.clear()  # a Confirm changes nothing and may refer to changes that never arrive (dwd.namespace.cuts)
+    if lacking and copied_from(state):  # only a copy brings a removed region's changes, and it may wait for this entry
         lacking -= {one.id for one in region_rows.regions(state) if not one.is_present}
     return held_up_by(state) or lacking - {origin, state.volume.region}
 
 
 def is_ahead(entry: Shipped, now: int) -> bool:
-    """Whether a region's clock is so far ahead that its change is to be refused; `now` is in ns since 1970."""
+    """Return whether a change is stamped too far in the future to be accepted. `now` is in ns since 1970."""
     return entry.time > now + AHEAD_NS_MAX
 
 
 def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatch, *, passable: bool = False) -> Done:
-    """Apply what a user of this region wants, and have the others apply it. Raises NamespaceRefusal.
+    """Apply a local user's change and append it to the outbox.
 
-    It has seen all that is here, so it goes behind all of it.
+    The change has seen everything in the local state, so it is ordered after all of it.
+
+    Raises:
+        NamespaceRefusal: the operation is refused, or the outbox is full (ENOSPC).
     """
     if outbox.is_full(state):
         raise NamespaceRefusal(errno.ENOSPC)
@@ -126,7 +133,7 @@ def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatc
     try:
         done = turn.as_it_is()
         if state.writes == writes or not done.inodes:
-            return done  # nothing that users see
+            return done  # no user-visible change
         _keep(state, one, turn, state.undo)
     finally:
         state.undo = None
@@ -137,15 +144,15 @@ def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatc
 
 @attrs.define(eq=False)
 class Merged:
-    """What came of changes of another region."""
+    """The result of merging changes from another region."""
 
     inodes: dict[InodeNumber, Inode] = attrs.field(factory=dict)
     orphans: list[InodeNumber] = attrs.field(factory=list)
-    reached: dict[RealmId, LogIndex] = attrs.field(factory=dict)  # of realms with one home: the last that changed each
+    reached: dict[RealmId, LogIndex] = attrs.field(factory=dict)  # per single-primary realm: its last change
 
 
 def merge(state: State, origin: RegionId, entries: Sequence[Shipped], dispatch: Dispatch) -> Merged:
-    """Put changes of another region in their places, as far as they are its to make here."""
+    """Insert the admissible changes from another region at their positions in the total order."""
     merged, freed = Merged(), Counter[SegmentId]()
     if not entries:
         return merged
@@ -163,11 +170,11 @@ def merge(state: State, origin: RegionId, entries: Sequence[Shipped], dispatch: 
 
 
 def _clear_the_way(state: State, entries: Sequence[Shipped]) -> None:
-    """What is made again behind a copy of rows that lacked it is an orphan here, with all that it had by then."""
+    """Reap orphans that are about to be created again. They are left over from a copy that did not include them."""
     made = (entry.operation.number for entry in entries if isinstance(entry.operation, MakeNode))
     left = Reap(tuple(filter(state.is_orphan, made)))
     while left.numbers and files.reap(state, left).value:
-        pass  # each round removes rows of theirs
+        pass  # each round removes some of their rows
 
 
 def _as_change(origin: RegionId, entry: Shipped) -> Change:
@@ -177,10 +184,10 @@ def _as_change(origin: RegionId, entry: Shipped) -> Change:
 def _put_in_place(
     state: State, came: list[Change], merged: Merged, freed: Counter[SegmentId], dispatch: Dispatch
 ) -> None:
-    """Take back what is behind the first and has to do with them, and apply all of it in order.
+    """Roll back the later changes that overlap the new ones, then apply all of them in order.
 
-    What they have to do with may only be seen when they are applied: then it is done again, with that taken back, too.
-    So each round has one more of the changes that are remembered, and there are no more rounds than those.
+    Some overlaps appear only when the changes are applied. The procedure then repeats with those changes rolled back
+    too. Each round adds at least one retained change, which bounds the number of rounds.
     """
     ours: dict[InodeNumber, Inode] = {}
     waiting = {one.stamp: one for one in came}
@@ -203,7 +210,7 @@ def _put_in_place(
 def _apply_again(
     state: State, one: Change, merged: Merged, freed: Counter[SegmentId], dispatch: Dispatch
 ) -> tuple[InodeNumber, ...]:
-    """Apply one behind all that are before it; says what it had to do with."""
+    """Apply a change after all that precede it, and return the numbers that it touched."""
     state.time = one.stamp.time
     state.undo = Undo(freed)
     turn = Turn(state, one, dispatch)
@@ -218,11 +225,11 @@ def _apply_again(
 
 
 def _keep(state: State, one: Change, turn: Turn, undo: Undo) -> tuple[InodeNumber, ...]:
-    """Remember a change that may be taken back; says what it had to do with. Bytes that it laid over live on."""
+    """Record a change for rollback, keeping overwritten data live, and return the numbers that it touched."""
     operation = stripped(one.operation)
     if isinstance(operation, StoreData):
         mine = set(merging_files(state, operation))
-        homes = {file.number for file in operation.files} - mine  # of files that have one: they are in its order
+        homes = {file.number for file in operation.files} - mine  # single-primary files follow their primary's order
         operation = replace(
             operation, files=tuple(f if f.number in mine else FileData(f.number) for f in operation.files)
         )
@@ -242,7 +249,7 @@ def _keep(state: State, one: Change, turn: Turn, undo: Undo) -> tuple[InodeNumbe
 
 
 def take_back_all(state: State, stamps: Sequence[Stamp]) -> None:
-    """Undo the last changes that are remembered, whose stamps these are, in order. Segments are left as they are."""
+    """Roll back the most recent changes, given their stamps in ascending order. Segments are not updated."""
     ours: dict[InodeNumber, Inode] = {}
     for stamp in reversed(stamps):
         _take_back(state, stamp, Counter(), ours)
@@ -250,7 +257,7 @@ def take_back_all(state: State, stamps: Sequence[Stamp]) -> None:
 
 
 def _take_back(state: State, stamp: Stamp, freed: Counter[SegmentId], ours: dict[InodeNumber, Inode]) -> Change:
-    """Undo a change behind which nothing is that has to do with it. `ours` has the inodes as they were at first."""
+    """Roll back a change that no later change overlaps. `ours` collects each inode as it was before any rollback."""
     record = change_at(state, stamp)
     operation = record.operation
     pieces = pieces_of(state, operation) if isinstance(operation, StoreData) else None
@@ -272,7 +279,7 @@ def _take_back(state: State, stamp: Stamp, freed: Counter[SegmentId], ours: dict
 def _restore(
     state: State, edit: files.ExtentEdit, key: bytes, old: bytes | None, ours: dict[InodeNumber, Inode]
 ) -> None:
-    """Put a row back as it was; what is counted elsewhere is counted back."""
+    """Restore a row's prior value and adjust the counters that depend on it."""
     if key[:1] == b"E":
         number, offset = InodeNumber(keys.number_of(key)), keys.extent_offset(key)
         edit.lift(number, offset)
@@ -282,7 +289,7 @@ def _restore(
             edit.release(extent)
         return
     if key[:1] == b"P" and state.store.get(key) is not None:
-        return  # a policy that was set since
+        return  # keep a policy that was set since
     if key[:1] == b"I":
         now = state.store.get(key)
         state.volume.inodes += (old is not None) - (now is not None)
@@ -296,23 +303,26 @@ def _restore(
 
 
 def _keep_ours(state: State, before: dict[InodeNumber, Inode]) -> None:
-    """What a region says of an inode for itself stays; and whoever has an inode cached is to see that it changed."""
+    """Restore the region-local attributes of rolled-back inodes, and mark them changed to invalidate caches."""
     for number, was in before.items():
         inode = state.find_inode(number)
         if inode is None or not inode.links:
             policies.forget(state, was)
             continue
-        own = state.policy(number)  # it may have come back with a removal that was taken back
+        own = state.policy(number)  # it may have been restored by rolling back a removal
         protection = was.protection if own is None or own.protection is None else own.protection
         state.change(inode, protection=protection, read_level=was.read_level)
 
 
 def confirm(state: State, op: Confirm, pledged: Seen = ()) -> Done:
-    """Say how far we are, if others do not know it of our last changes; or will be, before our next (cuts.py)."""
+    """Report this region's version vector to the others.
+
+    `pledged` adds positions that this region will reach before its next change (dwd.namespace.cuts).
+    """
     stamp = Stamp(state.volume.clock, state.volume.region, state.index)
     state.time = stamp.time
     its = taking_over.seen(state)
-    if all_apply_as(state, WITH_CUTS):  # a word is not taken back, but for what a removal lets never come
+    if all_apply_as(state, WITH_CUTS):  # a report is never retracted, except for removed regions
         present = {one.id for one in region_rows.regions(state) if one.is_present}
         said = (one for one in merge_rows.heard(state, stamp.region).seen if one[0] in present)
         its = tuple(dict(sorted((*its, *pledged, *said))).items())
@@ -322,14 +332,14 @@ def confirm(state: State, op: Confirm, pledged: Seen = ()) -> Done:
 
 
 def owes_word(state: State) -> bool:
-    """Whether others wait for a Confirm: they have changed something since the last, and we may have been silent."""
+    """Return whether a Confirm is due, because another region has made changes since the last one."""
     me = state.volume.region
     told = dict(merge_rows.heard(state, me).seen)
     return any(merge_rows.heard(state, region).newest > told.get(region, 0) for region in _others(state))
 
 
 def _hear(state: State, origin: RegionId, entries: Sequence[Shipped]) -> None:
-    """A region has said how far it is: some changes may be settled by that."""
+    """Record a region's reported position and prune the changes that this makes stable."""
     last = _as_change(origin, entries[-1])
     changes = (entry.index for entry in entries if not isinstance(entry.operation, Confirm))
     newest = max(changes, default=merge_rows.heard(state, origin).newest)
@@ -338,13 +348,13 @@ def _hear(state: State, origin: RegionId, entries: Sequence[Shipped]) -> None:
 
 
 def _others(state: State) -> list[RegionId]:
-    """All regions that change something and have to see what we change."""
+    """Return the other regions that make changes and must see the local ones."""
     me = state.volume.region
     return [r.id for r in region_rows.regions(state) if r.is_present and not r.witness and r.id != me]
 
 
 def settle(state: State) -> int:
-    """Forget the first of the changes that are settled; says how many."""
+    """Prune a batch of the oldest causally stable changes and return how many were pruned."""
     found = settled(state, _SETTLED_AT_ONCE)
     for key, raw in found:
         forget(state, key, merge_rows.CHANGE.decode(raw))
@@ -352,10 +362,10 @@ def settle(state: State) -> int:
 
 
 def settled(state: State, rows_max: int, but: RegionId = NO_REGION) -> list[tuple[bytes, bytes]]:
-    """Rows of changes that nothing can go before any more, and that all have seen.
+    """Return the rows of causally stable changes: nothing can precede them any more, and all regions saw them.
 
-    One that was made without knowing of an earlier one needs that one until it is final itself.
-    `but`: a region whose word is not waited for.
+    A change is also retained while a later, concurrent change is not yet final. `but` names a region whose
+    acknowledgment is not required.
     """
     others = _others(state)
     said = [merge_rows.heard(state, region) for region in others if region != but]
@@ -374,9 +384,9 @@ def settled(state: State, rows_max: int, but: RegionId = NO_REGION) -> list[tupl
 
 
 def _first_open(state: State, final: Stamp, regions: int) -> list[dict[RegionId, LogIndex]] | None:
-    """What the first change of each region had seen that may still be taken back: those behind it had seen more.
+    """Return the version vector of each region's first change that may still be rolled back.
 
-    None: there are too many to say so.
+    That region's later changes have seen at least as much. Return None if there are too many changes to examine.
     """
     found: dict[RegionId, dict[RegionId, LogIndex]] = {}
     for looked_at, (key, raw) in enumerate(state.store.range(keys.change(final) + b"\0", keys.table(b"L")[1])):
@@ -391,7 +401,7 @@ def _first_open(state: State, final: Stamp, regions: int) -> list[dict[RegionId,
 
 
 def forget(state: State, key: bytes, record: ChangeRecord) -> None:
-    """The change in this row of table L will not be taken back."""
+    """Delete a row of table L, after which its change can no longer be rolled back."""
     stamp = keys.stamp_of(key)
     edit = files.ExtentEdit(state)
     for extent in merge_rows.held(record):

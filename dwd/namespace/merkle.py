@@ -1,8 +1,9 @@
-"""A Merkle tree over ranges of inode numbers, and the descent by which two regions find the inodes that differ.
+"""A Merkle tree over ranges of inode numbers, and the diff that finds the inodes in which two regions differ.
 
-Rules: a leaf is one inode with all that users see of it, but for the bytes of a file: of those it has where they are.
-A subtree has sixteen children, and the digest of theirs. The tree is not stored: it is made of the rows, for it is to
-find what the bookkeeping has missed. What a digest is made of is a format (VERSION).
+A leaf covers everything that users see of one inode, except that it includes only the positions of a file's data, not
+the data itself. An inner node has sixteen children, and its digest is computed from theirs. The tree is built from the
+rows on demand and never stored, because its purpose is to find what the bookkeeping has missed. The input of a digest
+is a versioned format (VERSION).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -22,40 +23,40 @@ from dwd.namespace.state import State
 
 VERSION: Final = 1
 FAN_OUT: Final = 16
-SPANS_MAX: Final = 256  # of one question; refuse
-FOUND_MAX: Final = 16384  # inodes: a descent ends there, and the next one finds more
+SPANS_MAX: Final = 256  # per request; refuse
+FOUND_MAX: Final = 16384  # a diff stops after this many inodes; the next one finds more
 NOTHING: Final = b""  # the digest of a span without inodes
-_HEIGHT_MAX: Final = 12  # covers all numbers of a region
-_KEPT_MAX: Final = 1024  # subtrees of each height; smaller ones are made of their rows again
+_HEIGHT_MAX: Final = 12  # covers all inode numbers of a region
+_KEPT_MAX: Final = 1024  # cached subtrees per height; smaller ones are rebuilt from their rows
 _DIGEST_BYTES: Final = 16
 _BEAT_EVERY: Final = 1024  # inodes
 _encode: Final = msgspec.msgpack.Encoder().encode
 
-Span: TypeAlias = tuple[InodeNumber, int]  # FAN_OUT ** height numbers from this one on
+Span: TypeAlias = tuple[InodeNumber, int]  # (first inode, height): covers FAN_OUT ** height numbers
 Subtree: TypeAlias = tuple[bytes, ...]  # the digests of the children of a span
 Beat: TypeAlias = Callable[[int], None]
 
 
 class Leaf(msgspec.Struct, frozen=True, array_like=True):
-    """One inode that has a name."""
+    """The Merkle leaf of one linked inode."""
 
     number: InodeNumber
-    changed: LogIndex  # of the log of who tells it; no part of a digest
+    changed: LogIndex  # index in the sender's log; not part of any digest
     kind: int
     realm: RealmId
-    digest: bytes  # of all of it
-    content: bytes  # of a regular file: digest of its size, its time of modification, and where it has bytes
+    digest: bytes  # covers the entire leaf
+    content: bytes  # regular files only: digest of the size, mtime and data ranges
 
 
 def leaf(state: State, inode: Inode) -> Leaf:
-    """Reads its attributes, and its names or extents."""
+    """Compute an inode's leaf from its attributes and its entries or extents."""
     content = _hashed(_content(state, inode)) if inode.is_regular else NOTHING
     digest = _hashed(seen_of(state, inode), [(inode.atime, inode.ctime, inode.parent, inode.realm, content)])
     return Leaf(inode.number, inode.changed, inode.kind, inode.realm, digest, content)
 
 
 def seen_of(state: State, inode: Inode) -> Iterator[tuple[object, ...]]:
-    """Attributes and names: all that the flat digest of older regions has."""
+    """Yield an inode's attributes and entries, which is all that the flat digest of older regions covers."""
     yield inode.number, inode.mode, inode.links, inode.uid, inode.gid, inode.mtime, inode.size
     yield inode.device, inode.target
     if inode.xattr_bytes:
@@ -67,7 +68,7 @@ def seen_of(state: State, inode: Inode) -> Iterator[tuple[object, ...]]:
 
 
 def _content(state: State, inode: Inode) -> Iterator[tuple[int, int]]:
-    """Extents that touch are one range: each region cuts and packs them in its own way."""
+    """Yield size, mtime and data ranges. Adjacent extents are joined, as each region splits them differently."""
     yield inode.size, inode.mtime
     begin = end = 0
     for offset, extent in state.extents(inode.number, 0, FILE_BYTES_MAX):
@@ -87,7 +88,7 @@ def _hashed(*sources: Iterable[object]) -> bytes:
 
 
 def named(state: State, realms: Collection[RealmId], bounds: tuple[bytes, bytes], beat: Beat) -> Iterator[Inode]:
-    """The inodes of some realms that have a name, between two keys."""
+    """Yield the linked inodes of some realms within a key range."""
     for count, (_, raw) in enumerate(state.store.range(*bounds)):
         if count % _BEAT_EVERY == 0:
             beat(count)
@@ -97,7 +98,7 @@ def named(state: State, realms: Collection[RealmId], bounds: tuple[bytes, bytes]
 
 
 def lasts(state: State) -> tuple[InodeNumber, ...]:
-    """The highest inode of those that each region has made."""
+    """Return the highest inode number created by each region."""
     found: list[InodeNumber] = []
     start, end = keys.table(b"I")
     while (row := state.store.last(start, end)) is not None:
@@ -107,7 +108,7 @@ def lasts(state: State) -> tuple[InodeNumber, ...]:
 
 
 def _first(number: InodeNumber) -> InodeNumber:
-    """Of the numbers of the region that made this one."""
+    """Return the start of the number range of the region that created this inode."""
     return inode_number(inode_bucket(number), 0)
 
 
@@ -122,30 +123,35 @@ def _child(span: Span, place: int) -> Span:
 
 
 class Tree:
-    """Of some realms, in a state that does not change (a snapshot). The first question reads all their rows."""
+    """The Merkle tree of some realms in a snapshot. The first request reads all their rows."""
 
     def __init__(self, state: State, realms: Collection[RealmId]) -> None:
         self._state = state
         self._realms = frozenset(realms)
         self._kept: dict[Span, Subtree] = {}
-        self._kept_from = max(FAN_OUT, state.volume.inodes // _KEPT_MAX) + 1  # inodes in a span
+        # minimum number of inodes in a cached span
+        self._kept_from = max(FAN_OUT, state.volume.inodes // _KEPT_MAX) + 1
 
     def subtrees(self, spans: Sequence[Span], beat: Beat) -> tuple[Subtree, ...]:
-        """One for each span. Raises BadRequest: they are too many, or one is no part of the tree."""
+        """Return the child digests of each span.
+
+        Raises:
+            BadRequest: there are too many spans, or one is not a node of the tree.
+        """
         if len(spans) > SPANS_MAX:
-            raise BadRequest(f"{len(spans)} spans of inodes are asked for at once; {SPANS_MAX} may be")
+            raise BadRequest(f"too many inode ranges in one request: {len(spans)} (limit {SPANS_MAX})")
         return tuple(self._kept.get(span) or self._read(span, beat) for span in spans)
 
     def _read(self, span: Span, beat: Beat) -> Subtree:
         first, height = span
         if not 0 < height <= _HEIGHT_MAX or (first - _first(first)) % _width(height):
-            raise BadRequest(f"no span of height {height} begins at inode {first}")
+            raise BadRequest(f"no Merkle subtree of height {height} begins at inode {first}")
         bounds = keys.inode(first), keys.inode(InodeNumber(first + _width(height)))
         inodes = named(self._state, self._realms, bounds, beat)
         return self._grow(span, (leaf(self._state, inode) for inode in inodes))[0]
 
     def _grow(self, span: Span, leaves: Iterator[Leaf]) -> tuple[Subtree, int]:
-        """The subtree of a span that has these leaves, and how many they are."""
+        """Build the subtree of a span from its leaves, and return it with the number of leaves."""
         (first, height), width = span, _width(span[1] - 1)
         digests, count = [NOTHING] * FAN_OUT, 0
         for place, some in groupby(leaves, lambda one: (one.number - first) // width):
@@ -161,35 +167,43 @@ class Tree:
 
 
 class Descent:
-    """From the tops of two trees to the inodes that differ, lowest numbers first, so that little waits at a time.
+    """A top-down diff of two Merkle trees, visiting low inode numbers first to keep the queue short.
 
-    A question stays the same until its answers are taken.
+    `question` stays the same until its replies are passed to take().
     """
 
     def __init__(self, highest: Iterable[InodeNumber]) -> None:
-        """`highest`: the lasts() of both."""
+        """Start a diff. `highest` holds the lasts() of both regions."""
         tops = {_first(number): number for number in sorted(highest)}
         self._waiting: list[Span] = [(first, _height(last - first)) for first, last in tops.items()]
-        self._tops = frozenset(self._waiting)  # all others are asked for because they differ
-        self.found: dict[InodeNumber, tuple[bytes, bytes]] = {}  # our digest and the other's
-        self.is_cut = False  # more may differ than was found
+        self._tops = frozenset(self._waiting)  # every other span is requested because it differs
+        self.found: dict[InodeNumber, tuple[bytes, bytes]] = {}  # (local digest, remote digest)
+        self.is_cut = False  # the diff stopped early, so more inodes may differ
 
     @property
     def question(self) -> tuple[Span, ...]:
-        """The spans whose subtrees are needed of both; none: it is over."""
+        """The spans whose subtrees are needed from both regions; empty when the diff is complete."""
         return () if self.is_cut else tuple(self._waiting[:SPANS_MAX])
 
     def take(self, ours: Sequence[Subtree], theirs: Sequence[Subtree]) -> None:
-        """The answers. Raises BadRequest: the other's are not to this question, or contradict its earlier ones."""
+        """Process the local and remote replies to `question`.
+
+        Raises:
+            BadRequest: the remote reply does not match the request, or contradicts an earlier reply.
+        """
         asked = self.question
         if len(theirs) != len(asked) or any(len(subtree) != FAN_OUT for subtree in theirs):
-            raise BadRequest(f"{len(theirs)} subtrees are no answer to a question for {len(asked)} of {FAN_OUT} each")
+            raise BadRequest(
+                f"malformed reply with {len(theirs)} subtrees: expected {len(asked)} of {FAN_OUT} digests each"
+            )
         if any(len(digest) > _DIGEST_BYTES for subtree in theirs for digest in subtree):
-            raise BadRequest(f"no digest has more than {_DIGEST_BYTES} bytes")
+            raise BadRequest(f"a digest in the reply is longer than {_DIGEST_BYTES} bytes")
         below: list[Span] = []
         for span, here, there in zip(asked, ours, theirs, strict=True):
-            if here == there and span not in self._tops:  # else a descent could go on for ever and find nothing
-                raise BadRequest(f"the span of height {span[1]} at inode {span[0]} differs, but no part of it does")
+            if here == there and span not in self._tops:  # otherwise a diff could run forever and find nothing
+                raise BadRequest(
+                    f"the subtree of height {span[1]} at inode {span[0]} differs, but none of its children do"
+                )
             for place in (place for place in range(FAN_OUT) if here[place] != there[place]):
                 first, height = _child(span, place)
                 if height:
@@ -202,5 +216,5 @@ class Descent:
 
 
 def _height(last: int) -> int:
-    """Of the least span that reaches from 0 to this."""
+    """Return the height of the smallest span that covers 0 through `last`."""
     return next(height for height in range(1, _HEIGHT_MAX + 1) if last < _width(height))

@@ -1,8 +1,8 @@
-"""Bytes that a file has, and that this region could not get: nothing else is shown in their place (ADR 31).
+"""Missing data: file ranges that this region could not obtain, and for which it shows nothing else (ADR 31).
 
-Rules: a region gives another only bytes that are, for certain, those of the moment that is asked for. What it cannot
-give is laid as extents that say so; they go like any others, when something is written over them or they are fetched
-after all. Table b has the files with such extents.
+A region serves data to another only if it is certainly the data of the requested point in time. Anything it cannot
+serve is recorded by the requester as placeholder extents. Like any other extents, these disappear when they are
+overwritten, or when the data is fetched later. Table b lists the files that have placeholders.
 """
 
 from bisect import bisect_left
@@ -23,40 +23,40 @@ from dwd.namespace.queries import extents_within
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
 
-SETTLED: Final = LogIndex(0)  # as a moment: files of active-active realms of which all regions have every change
-NOW: Final = LogIndex(1 << 62)  # as a moment: whatever stands there
-_LACKING_MAX: Final = 256  # pieces of one segment: each may make two more ranges in the command that is logged
+SETTLED: Final = LogIndex(0)  # point in time: active-active files whose changes have reached all regions
+NOW: Final = LogIndex(1 << 62)  # point in time: the current contents
+_LACKING_MAX: Final = 256  # gaps per segment; each may add two ranges to the logged command
 
 Span: TypeAlias = tuple[int, int]  # (start, length)
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
-    """Whose log a moment is of, where a third region is asked: the home's, or that of the home before."""
+    """The log that a point in time refers to when a third region is asked: the current or the former primary's."""
 
     region: RegionId
-    reign: tuple[int, RegionId]  # the realm's epoch and home: in another, the file may have gone another way
-    since: LogIndex  # of that log: from here up to the moment, the bytes that are asked for were the same
+    reign: tuple[int, RegionId]  # the realm's epoch and primary; under others, the file's history may differ
+    since: LogIndex  # the requested data was unchanged from this index of that log to the point in time
 
 
 def files_after(state: State, after: InodeNumber, limit: int) -> list[tuple[InodeNumber, int]]:
-    """Some files of which bytes are missing, and how many."""
+    """Return (inode, missing bytes) for up to `limit` files with missing data, after inode `after`."""
     rows = state.store.range(keys.missing(InodeNumber(after + 1)), keys.table(b"b")[1], limit)
     return [(InodeNumber(keys.number_of(key)), records.INLINE.decode(raw).bytes) for key, raw in rows]
 
 
 def has_missing(state: State, number: InodeNumber) -> bool:
-    """Whether it is such a file."""
+    """Return whether a file has missing data."""
     return state.store.get(keys.missing(number)) is not None
 
 
 def changed(state: State, number: InodeNumber) -> LogIndex:
-    """The index of our log since which the same bytes of a file are missing; 0: none are."""
+    """Return the local log index at which a file's missing ranges last changed, or 0 if it has none."""
     raw = state.store.get(keys.missing(number))
     return LogIndex(0) if raw is None else records.INLINE.decode(raw).changed
 
 
 def realm_of(state: State, number: InodeNumber) -> RealmRecord | None:
-    """Of a file that has a name."""
+    """Return the realm of a file, or None if the file is absent or unlinked."""
     inode = state.find_inode(number)
     return None if inode is None or not inode.links else region_rows.realms(state).get(inode.realm)
 
@@ -66,29 +66,30 @@ def _is_a_moment(state: State, realm: RealmRecord) -> bool:
 
 
 def is_awaited(state: State, number: InodeNumber) -> bool:
-    """Whether a whole sync may be about to bring what is missing of a file (announcing.py): that is no harm yet."""
+    """Return whether a full resync may still deliver a file's missing data (dwd.namespace.announcing)."""
     realm = realm_of(state, number)
     return realm is not None and not realm.merges and region_rows.is_copied(state, realm)
 
 
 def is_being_copied(state: State, inode: Inode) -> bool:
-    """Whether a whole sync may have brought the size of a file, and not all its bytes: then a gap is no hole."""
+    """Return whether a full resync may have delivered a file's size but not all its data, so gaps are not holes."""
     realm = region_rows.realms(state).get(inode.realm) if state.volume.region else None
     if realm is None or not region_rows.is_copied(state, realm):
         return False
     home = region_rows.find_region(state, realm.home)
     if home is None or not home.basis or merging.has_merging(state):
-        return True  # its marks do not say when the first of such syncs began
+        return True  # the marks do not show when the first such resync began
     return inode.changed > max((ours for _, ours in home.marks), default=0)
 
 
-# ---- who gives ----
+# ---- the serving region ----
 
 
 def our_moment(state: State, number: InodeNumber, moment: LogIndex, origin: Origin) -> LogIndex | None:
-    """An index of our log, since which unchanged bytes of a file are those of another's moment; None: there is none.
+    """Translate a point in another region's log to a local index, or return None if that is impossible.
 
-    They have stood here from before that moment until behind `since`: so at some time that the asker's did.
+    Data that is unchanged since the returned index was present here from before `moment` until after `origin.since`, so
+    it matches what the requester needs.
     """
     realm, record = realm_of(state, number), region_rows.find_region(state, origin.region)
     if realm is None or record is None or realm.merges or not _is_a_moment(state, realm):
@@ -98,12 +99,12 @@ def our_moment(state: State, number: InodeNumber, moment: LogIndex, origin: Orig
 
 
 def missing_within(state: State, number: InodeNumber, span: Span) -> list[Span]:
-    """The parts of a range of a file that are missing here."""
+    """Return the parts of a file range that are missing locally."""
     return [(offset, one.length) for offset, one in extents_within(state, number, span[0], sum(span)) if one.missing]
 
 
 def as_of(state: State, number: InodeNumber, span: Span, moment: LogIndex) -> list[Span]:
-    """The parts of a range of a file whose bytes are here, and the same as at an index of our log."""
+    """Return the parts of a file range whose data is present and unchanged since local log index `moment`."""
     inode = state.find_inode(number)
     if inode is None or (moment == SETTLED and is_being_copied(state, inode)):
         return []
@@ -118,7 +119,7 @@ def as_of(state: State, number: InodeNumber, span: Span, moment: LogIndex) -> li
 
 
 def _same_upto(state: State, inode: Inode, moment: LogIndex) -> LogIndex:
-    """Extents that were put up to this index have the bytes of that moment: repacking puts them anew, too."""
+    """Return the index up to which extents hold the data as of `moment`. Compaction also rewrites extent rows."""
     realm = region_rows.realms(state).get(inode.realm)
     if realm is not None and realm.merges:
         return state.volume.changed if moment == SETTLED and not is_unsettled(state, inode.number) else moment
@@ -131,7 +132,7 @@ def _same_upto(state: State, inode: Inode, moment: LogIndex) -> LogIndex:
 
 
 def rest(parts: Iterable[Span], length: int) -> tuple[Span, ...]:
-    """What lies between these parts of so many bytes. If that is too many pieces, the last reaches to the end."""
+    """Return the gaps between `parts` in [0, length). If there are too many, the last one extends to the end."""
     lacking: list[Span] = []
     position = 0
     for start, count in (*sorted(parts), (length, 0)):
@@ -143,23 +144,23 @@ def rest(parts: Iterable[Span], length: int) -> tuple[Span, ...]:
     return tuple(lacking)
 
 
-# ---- who takes ----
+# ---- the receiving region ----
 
 
 def without(data: StoreData, lacking: Sequence[Span]) -> StoreData:
-    """A command of whose segment some parts did not come."""
+    """Return the command with placeholders for the parts of its segment that were not received."""
     ordered = sorted(lacking)
     files = (replace(file, ranges=tuple(parted(file.ranges, ordered))) for file in data.files)
     return replace(data, files=tuple(files)) if lacking else data
 
 
 def given(files: Iterable[FileData], lacking: Sequence[Span]) -> tuple[FileData, ...]:
-    """Those parts of their ranges that came, if these parts of the segment did not."""
+    """Return the file ranges that were received, given the parts of the segment that were not."""
     return _parts(files, sorted(lacking), came=True)
 
 
 def not_given(files: Iterable[FileData], lacking: Sequence[Span]) -> tuple[FileData, ...]:
-    """The other parts, each with its place in the segment."""
+    """Return the file ranges that were not received, each with its offset in the segment."""
     return _parts(files, sorted(lacking), came=False)
 
 
@@ -174,7 +175,7 @@ def _parts(files: Iterable[FileData], lacking: Sequence[Span], *, came: bool) ->
 
 
 def parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[Span]) -> Iterator[tuple[int, int, int]]:
-    """Ranges of a file in a segment, of which these parts, in order, are NOWHERE."""
+    """Split file ranges at the sorted `lacking` parts of their segment, marking those parts NOWHERE."""
     for offset, length, at in ranges:
         position, end = at, at + length
         for index in range(max(0, bisect_left(lacking, (at, 0)) - 1), bisect_left(lacking, (end, 0))):
@@ -190,7 +191,7 @@ def parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[Span]) -> I
 
 
 def source(state: State, number: InodeNumber, region: RegionId) -> tuple[LogIndex, Origin | None] | None:
-    """Of which moment a region is asked for the bytes that are missing of a file; None: it is not asked, now."""
+    """Return the point in time at which to ask `region` for a file's missing data, or None not to ask it now."""
     realm = realm_of(state, number)
     if realm is None or not _is_a_moment(state, realm):
         return None

@@ -1,9 +1,12 @@
-"""Take over realms of which a whole sync has left a mixture, when that sync can never end (ADR 14, decision 9).
+"""Forced promotion of partially resynced realms whose resync can never finish (ADR 14, decision 9).
 
-Rules: no inode goes. Names that cannot be do; what has none gets one at the top of its realm, and only its owner may
-use it, for the directory that guarded it is not known. Counts and parents are made to fit. The realm then parts from
-all that any other region has: it is said to be taken from this region itself, at index 0, so each takes all that it has
-for strays and gets everything anew. Until it is taken it stays a mixture, and a sync may still end that.
+No inode is deleted. Invalid directory entries are removed, and each unreachable inode gets an entry at the top of its
+realm. Only its owner may access it, because the directory that protected it is unknown. Counts and parent pointers are
+corrected.
+
+The realm then diverges from what every other region has. It is recorded as taken over from this region itself at index
+0, so each other region treats all its own contents as divergent and fetches everything again. Until it is taken over,
+the realm remains partially resynced, and a resync may still complete.
 """
 
 import errno
@@ -29,14 +32,18 @@ from dwd.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as, all_n
 from dwd.namespace.state import State
 from dwd.namespace.taking_over import dissolve, outwards, tear, whole
 
-NAMELESS: Final = "lost+found-"  # and its number
-_LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
+NAMELESS: Final = "lost+found-"  # prefix; the inode number follows
+_LOGGED_AT_ONCE: Final = 1024  # entries or inodes per command
 _OF_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _NO_NAME: Final = InodeNumber(0)
 
 
 def take(state: State, op: TakeMixture) -> Done:
-    """Raises NamespaceRefusal(ESTALE): one is no such mixture any more, or a sync of its home may be putting rows."""
+    """Apply one step of a forced promotion.
+
+    Raises:
+        NamespaceRefusal: ESTALE if a realm is no longer eligible, or a resync from its primary may be writing rows.
+    """
     known = region_rows.realms(state)
     taken = {number: known[number] for number, epoch in op.realms if _may_be_taken(state, known.get(number), epoch)}
     if len(taken) != len(op.realms) or (op.takes and len(taken) != 1):
@@ -59,7 +66,7 @@ def take(state: State, op: TakeMixture) -> Done:
 
 
 def _cut_off(state: State, home: RegionId) -> None:
-    """A row of its sync may be on its way; and for the next sync no index says which are as they are there."""
+    """Fence off a primary's resync, whose rows may be in flight, and make the next resync compare everything."""
     tear(state, home, ())
     if (record := region_rows.find_region(state, home)) is not None and all_apply_as(state, WITH_CUTS):
         region_rows.put_region(state, replace(record, copied=transferring.CUT_OFF))
@@ -73,9 +80,10 @@ def _may_be_taken(state: State, realm: RealmRecord | None, epoch: int) -> bool:
 
 
 def _void(state: State, taken: Collection[RealmId]) -> set[RealmId]:
-    """Those in the taken ones that are dissolved, each with all in it.
+    """Return the realms nested in `taken` that must be dissolved, together with all realms inside them.
 
-    So it is when its directory has not come; and when two homes have each made a realm of it, or of one in it.
+    A realm is dissolved if its root directory has not arrived, or if two primaries each made a realm of that directory
+    or of one below it.
     """
     live = [one for one in region_rows.realms(state).values() if one.root]
     ways = {one.id: [one.id, *(above.id for above in outwards(state, one))] for one in live}
@@ -97,12 +105,12 @@ def _has_come(state: State, realm: RealmRecord) -> bool:
 
 
 def opening(realms: Sequence[RealmRecord]) -> TakeMixture:
-    """The first command. Some of these may be dissolved by it."""
+    """Return the first command of a forced promotion, which may dissolve some of the realms."""
     return TakeMixture(tuple((one.id, one.epoch) for one in realms))
 
 
 def _realm_of(state: State, inode: Inode) -> RealmId:
-    """What was dissolved is part of the one above it; of one that is not known here, the root's."""
+    """Return an inode's effective realm: the enclosing one if it was dissolved, the root realm if it is unknown."""
     known = region_rows.realms(state)
     return whole(state, known.get(inode.realm, known[ROOT_REALM])) if known else ROOT_REALM
 
@@ -118,16 +126,20 @@ def _become_home(state: State, realm: RealmRecord) -> None:
 
 
 def check(state: State, realms: Sequence[RealmRecord]) -> None:
-    """Raises RegionRefused: these mixtures cannot be taken over, not by force either."""
+    """Check that these partially resynced realms can be promoted by force.
+
+    Raises:
+        RegionRefused: they cannot.
+    """
     if not all_nodes_are(state, WITH_MIXTURES):
         raise RegionRefused(
-            "a node here may be too old to take a mixture over: start every node of this region with this version, or "
-            "remove it"
+            "a node in this region may be too old to promote a partially resynced realm: start every node with "
+            "this version, or remove the old ones"
         )
     if merging := [one.id for one in realms if one.merges]:
         raise RegionRefused(
-            f"realm {merging[0]} is or was active-active, and its first copy is not whole here: promote another "
-            "region, or copy its files to a new directory. --path takes the others over"
+            f"realm {merging[0]} is or was active-active, and its initial copy is incomplete here: promote "
+            "another region, or copy its files to a new directory. Use --path to promote the other realms"
         )
     known, taken = region_rows.realms(state), {one.id for one in realms}
     pairs = [{one.id, _above(state, one)} for one in known.values() if one.root]
@@ -135,9 +147,9 @@ def check(state: State, realms: Sequence[RealmRecord]) -> None:
     twins, void = _twins(state), _void(state, taken)
     unsound = (one for one in realms if one.id not in void and (one.id in twins or not _has_come(state, one)))
     if any(is_mixture(state, one) and not one.merges for one in beside) or any(unsound):
-        raise RegionRefused(  # which file is in which of them is not known
-            "a directory in it or around it, which has a home of its own, has not all come either: wait for that, or "
-            "take everything over, without --path"
+        raise RegionRefused(  # it is unknown which file belongs to which realm
+            "a nested or enclosing directory with its own primary region is also incomplete: wait for its "
+            "resync, or promote everything by omitting --path"
         )
 
 
@@ -147,7 +159,7 @@ def _above(state: State, realm: RealmRecord) -> RealmId:
 
 
 def commands(state: State, realms: Sequence[RealmRecord], beat: Callable[[int], None]) -> list[TakeMixture]:
-    """All that is to be logged behind the opening. Give this a snapshot; memory grows with the inodes of these."""
+    """Return the commands to log after opening(). `state` must be a snapshot; memory grows with the inode count."""
     realms = [one for one in realms if region_rows.realms(state)[one.id].root]
     tree = _Tree(state, realms, beat)
     tree.grow()
@@ -161,7 +173,7 @@ def commands(state: State, realms: Sequence[RealmRecord], beat: Callable[[int], 
 
 
 def _at_once(rows: Sequence[Inode]) -> Iterator[tuple[Inode, ...]]:
-    """A symbolic link has its target in its row."""
+    """Split inode rows into batches by encoded size, because a symbolic link's row includes its target."""
     at = 0
     while some := fitting(rows[at : at + _LOGGED_AT_ONCE]):
         yield some
@@ -169,22 +181,22 @@ def _at_once(rows: Sequence[Inode]) -> Iterator[tuple[Inode, ...]]:
 
 
 class _Tree:
-    """What is reached from the roots of some realms, each directory once; and then all the rest."""
+    """A repair of the directory tree: walk from the realm roots, once per directory, then attach the rest."""
 
     def __init__(self, state: State, realms: Sequence[RealmRecord], beat: Callable[[int], None]) -> None:
         self._state = state
         self._beat = beat
         self._taken = {one.id: one for one in realms}
         self._roots = {one.root: one for one in region_rows.realms(state).values() if one.root}
-        self._inodes: dict[InodeNumber, Inode] = {}  # that are ours to mend
-        self._realms: dict[InodeNumber, RealmId] = {}  # of those that were reached
-        self._parents: dict[InodeNumber, InodeNumber] = {}  # of directories that have a name
-        self._links: Counter[InodeNumber] = Counter()  # a file's names; the directories in a directory
+        self._inodes: dict[InodeNumber, Inode] = {}  # inodes to be repaired
+        self._realms: dict[InodeNumber, RealmId] = {}  # realm of each inode reached
+        self._parents: dict[InodeNumber, InodeNumber] = {}  # parent of each linked directory
+        self._links: Counter[InodeNumber] = Counter()  # links of a file; subdirectories of a directory
         self._sizes: Counter[InodeNumber] = Counter()
-        self.names: list[tuple[InodeNumber, bytes, InodeNumber]] = []  # that go, and come
+        self.names: list[tuple[InodeNumber, bytes, InodeNumber]] = []  # entries to remove and to add
 
     def grow(self) -> None:
-        """Until all has its place."""
+        """Walk the realms and attach every unreachable inode."""
         state = self._state
         for _, raw in state.store.range(*keys.table(b"I")):
             self._beat(0)
@@ -198,7 +210,8 @@ class _Tree:
                 self._name_root(realm)
         rest = [one for one in self._inodes.values() if one.number not in self._realms]
         below = {number for one in rest for _, number in self._entries(one.number)}
-        for inode in sorted(rest, key=lambda one: (one.number in below, not one.is_directory)):  # else it is a cycle
+        # tops of subtrees first, then cycles
+        for inode in sorted(rest, key=lambda one: (one.number in below, not one.is_directory)):
             if inode.number not in self._realms:
                 self._adopt(inode, self._taken[_realm_of(state, inode)])
 
@@ -207,7 +220,7 @@ class _Tree:
         return (_realm_of(self._state, inode) if realm is None else realm.id) in self._taken
 
     def _directory(self, number: InodeNumber) -> Inode:
-        """In the place of one that has not come."""
+        """Return a substitute for a directory that never arrived."""
         now = self._state.volume.clock
         return Inode(LogIndex(0), number, stat.S_IFDIR | stat.S_IRWXU, 2, 0, 0, now, now, now)
 
@@ -230,7 +243,10 @@ class _Tree:
                     waiting.append(number)
 
     def _may_name(self, directory: InodeNumber, number: InodeNumber) -> bool:
-        """A directory has one name, and a file all its names in one realm. The root of a realm stays where it is."""
+        """Return whether an entry is valid.
+
+        A directory has one entry, all links to a file are in one realm, and a realm's root stays where it is.
+        """
         realm = self._realms[directory]
         if number in self._parents or number == ROOT:
             return False
@@ -264,7 +280,7 @@ class _Tree:
         self._walk(inode.number, realm.id)
 
     def _name_root(self, realm: RealmRecord) -> None:
-        """In the directory that its row says: that may be another home's, and not ours to change."""
+        """Link a realm's root into its recorded parent, as the root may belong to another primary and be read-only."""
         above, parent = self._taken[_above(self._state, realm)], self._state.inode(realm.root).parent
         known = self._state.find_inode(parent)
         if parent not in self._realms and (parent in self._inodes or known is None or not known.links):
@@ -278,7 +294,7 @@ class _Tree:
         self._name(parent if stays else above.root, realm.root)
 
     def rows(self) -> Iterator[Inode]:
-        """Those that are not as they have to be."""
+        """Yield the corrected rows of the inodes that need a change."""
         for number, inode in self._inodes.items():
             row = replace(inode, realm=self._realms[number], links=self._links[number])
             if inode.is_directory:

@@ -1,8 +1,8 @@
-"""What all nodes know of each other: who joined, under which name, where it is, how it stands; and who may join.
+"""Replicated node membership: names, locations, admin states and join tokens.
 
-Rules: an id is given here and never again, for a removed node's record stays. A name belongs to one node that is
-present. A token lets one key in, once; whoever proves itself with that key may ask again and gets the same answer, so a
-joining that lost its answer goes on. Nobody joins while the authority is changed (authority.py).
+Node ids are never reused, because the record of a removed node is kept. A name belongs to at most one current node. A
+token admits one key, once. A node that authenticates with that key may retry and gets the same reply, so a join can
+continue after a lost reply. No node may join during a CA rotation (dwd.namespace.authority).
 """
 
 import errno
@@ -24,12 +24,12 @@ from dwd.namespace.state import State
 
 
 def node_named(state: State, name: str) -> NodeRecord | None:
-    """The node of this name that was not removed, or None."""
+    """Return the current node with this name, or None."""
     return next((node for node in state.nodes() if node.is_present and node.name == name), None)
 
 
 def put_node(state: State, op: PutNode) -> Done:
-    """Register the next node or change a record; the first node of a volume makes itself known so."""
+    """Register the next node or update a record. The first node of a volume registers itself this way."""
     if op.id < 1:
         raise NamespaceRefusal(errno.EINVAL)
     known = state.find_node(op.id)
@@ -39,7 +39,7 @@ def put_node(state: State, op: PutNode) -> Done:
         raise NamespaceRefusal(errno.EEXIST)
     check_seen(op.seen, known)
     if known is not None and known.standing is NodeStanding.LEAVING and op.standing < NodeStanding.LEAVING:
-        raise NamespaceRefusal(errno.EBUSY)  # whoever read its record before does not bring it back
+        raise NamespaceRefusal(errno.EBUSY)  # an update based on an earlier read must not bring the node back
     _check_name(state, op.name, op.id)
     joined = state.time if known is None else known.joined
     since = known.since if known is not None and known.standing is op.standing else state.time
@@ -60,7 +60,7 @@ def _check_name(state: State, name: str, node: NodeId) -> None:
 
 
 def put_token(state: State, op: PutToken) -> Done:
-    """Let one node join; tokens of the past are forgotten, and one that was made twice is one."""
+    """Add a join token and delete expired ones. Adding the same token twice has no further effect."""
     if is_rotating(state):
         raise NamespaceRefusal(errno.EKEYREJECTED)
     tokens = list(state.tokens())
@@ -75,10 +75,10 @@ def put_token(state: State, op: PutToken) -> Done:
 
 
 def use_token(state: State, op: UseToken) -> Done:
-    """Take a node in, and tell it its id."""
+    """Admit a node. The outcome's value is its id."""
     token = state.find_token(op.hash)
     if is_rotating(state):
-        raise NamespaceRefusal(errno.EKEYREJECTED)  # with a certificate of which authority?
+        raise NamespaceRefusal(errno.EKEYREJECTED)  # it would be ambiguous which CA signs its certificate
     if token is None:
         raise NamespaceRefusal(errno.ENOENT)
     if token.node:
@@ -97,7 +97,7 @@ def use_token(state: State, op: UseToken) -> Done:
 
 
 def spend_token(state: State, op: SpendToken) -> Done:
-    """Have a region's token let only this one in."""
+    """Bind a region's join token to one user."""
     token = state.find_token(op.hash)
     if token is None:
         raise NamespaceRefusal(errno.ENOENT)
@@ -112,7 +112,7 @@ def spend_token(state: State, op: SpendToken) -> Done:
 
 
 def _joined_before(state: State, token: TokenRecord, op: UseToken) -> Done:
-    """The same key asks again: its answer was lost. Expiry does not matter, for nothing new is given."""
+    """Answer a retry from the same key after a lost reply. Expiry is ignored, as nothing new is granted."""
     node = state.find_node(token.node)
     if node is None or not node.is_present or (token.key, node.name) != (op.key, op.name):
         raise NamespaceRefusal(errno.EALREADY)

@@ -1,8 +1,8 @@
-"""What other regions are to apply: written in the step that applied it here, dropped when all have it.
+"""The outbox: commands for other regions to apply.
 
-Rules: a row is as durable as the change itself, for one command makes both. Rows go from the oldest on: when every
-region that is present has them, or when there are too many; a region that has less than `outbox_after` then needs a
-whole sync.
+A row is written by the command that applies the change locally, so it is exactly as durable as the change. Rows are
+dropped oldest first, once every current region has them or when the outbox is full. A region whose cursor is below
+`outbox_after` then needs a full resync.
 """
 
 import errno
@@ -22,19 +22,19 @@ from dwd.namespace.region_commands import Acked
 from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 
-_DROPPED_AT_ONCE = 2  # by a command that adds one: so it shrinks when there are too many
+_DROPPED_AT_ONCE = 2  # rows dropped per append, so that an overfull outbox shrinks
 
 
 class OutboxRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table F: a command that other regions are to apply, as it was logged here."""
+    """Table F: a command for other regions to apply, as it was logged locally."""
 
     changed: LogIndex
     time: int  # ns since 1970
     realm: RealmId
     operation: Shippable
-    seen: Seen = ()  # what we had of the others: only in active-active realms
-    meant: tuple[InodeNumber, ...] | None = None  # where its names led; None: of a realm that has a home
-    passable: bool = False  # what follows may count without its bytes: see passing.py
+    seen: Seen = ()  # the local version vector; active-active realms only
+    meant: tuple[InodeNumber, ...] | None = None  # the inodes its names resolved to; None: single-primary realm
+    passable: bool = False  # later commands may commit without its data: see dwd.namespace.passing
 
 
 OUTBOX = records.Format(OutboxRecord)
@@ -49,7 +49,7 @@ def append(
     *,
     passable: bool = False,
 ) -> None:
-    """Have the command in hand applied by the others, too."""
+    """Append the current command to the outbox."""
     raw = OUTBOX.encode(OutboxRecord(state.index, state.time, realm, operation, seen, meant, passable))
     state.put(keys.outbox(state.index), raw)
     volume = state.volume
@@ -60,7 +60,10 @@ def append(
 
 
 def _first_merging(state: State) -> LogIndex:
-    """The oldest that only we have, if it is one of the next to go: no whole sync could bring it back."""
+    """Return the first unreplicated active-active row among the next to be dropped, or else the current index.
+
+    No full resync could restore such a row.
+    """
     for index, row in shipped(state, common(state), _DROPPED_AT_ONCE, OUTBOX_BYTES_MAX):
         if row.meant is not None:
             return index
@@ -68,15 +71,15 @@ def _first_merging(state: State) -> LogIndex:
 
 
 def is_full(state: State) -> bool:
-    """Whether there is no room for a change that must not be dropped, and the oldest row cannot make any."""
+    """Return whether the outbox is full and its oldest row cannot be dropped for an active-active change."""
     if state.volume.outbox_rows < OUTBOX_ROWS_MAX and state.volume.outbox_bytes < OUTBOX_BYTES_MAX:
         return False
     can_drop = any(state.store.range(keys.outbox(LogIndex(0)), keys.outbox(_first_merging(state)), 1))
-    return not (can_drop and all_apply_as(state, WITH_MIXTURES))  # an older node refuses
+    return not (can_drop and all_apply_as(state, WITH_MIXTURES))  # an older node would refuse
 
 
 def shipped(state: State, after: LogIndex, rows_max: int, bytes_max: int) -> Iterator[tuple[LogIndex, OutboxRecord]]:
-    """Rows behind `after`, in order: at least one if there is any, else no more than the limits allow."""
+    """Yield the rows after `after` in order, within the limits, but always at least one if any exists."""
     left = bytes_max
     for key, raw in state.store.range(keys.outbox(LogIndex(after + 1)), keys.table(b"F")[1], rows_max):
         if len(raw) > left and left < bytes_max:
@@ -86,25 +89,25 @@ def shipped(state: State, after: LogIndex, rows_max: int, bytes_max: int) -> Ite
 
 
 def find(state: State, index: LogIndex) -> OutboxRecord | None:
-    """The row of a command; None: it has none, or none any more."""
+    """Return the row of a command, or None if it never had one or the row was dropped."""
     raw = state.store.get(keys.outbox(index))
     return None if raw is None else OUTBOX.decode(raw)
 
 
 def last(state: State, upto: LogIndex | None = None) -> LogIndex:
-    """The index of the latest row, of all or of those up to an index; 0: all have been dropped."""
+    """Return the index of the latest row, optionally at or below `upto`, or 0 if there is none."""
     start, end = keys.table(b"F")
     row = state.store.last(start, end if upto is None else keys.outbox(LogIndex(upto + 1)))
     return LogIndex(0 if row is None else keys.number_of(row[0]))
 
 
 def reaches_back(state: State, after: LogIndex) -> bool:
-    """Whether a region that is at `after` can go on from there; else it needs a whole sync."""
+    """Return whether a region at cursor `after` can continue from the outbox without a full resync."""
     return after >= state.volume.outbox_after
 
 
 def acked(state: State, op: Acked) -> Done:
-    """Note how far a region is, and drop what all have; the value is how many rows went."""
+    """Record a region's acknowledgment and drop rows that all regions have. The value is the number dropped."""
     known = region_rows.find_region(state, op.region)
     if known is None or not known.is_present:
         raise NamespaceRefusal(errno.ENOENT)
@@ -114,21 +117,24 @@ def acked(state: State, op: Acked) -> Done:
 
 
 def _unneeded(state: State) -> LogIndex:
-    """What need not be kept: a witness is waited for while there is room, for it could go on without these rows."""
+    """Return the index up to which rows can be dropped.
+
+    Witnesses are waited for only while the outbox is less than half full, because they can continue without the rows.
+    """
     volume = state.volume
     is_roomy = volume.outbox_rows < OUTBOX_ROWS_MAX // 2 and volume.outbox_bytes < OUTBOX_BYTES_MAX // 2
     return min(common(state), common(state, witnesses=True)) if is_roomy else common(state)
 
 
 def common(state: State, *, witnesses: bool = False) -> LogIndex:
-    """What all others that store data, or all witnesses, have of our outbox; all of it, if there are none."""
+    """Return the index acknowledged by all other data regions, or by all witnesses; the current index if none."""
     me = state.volume.region
     others = (one for one in region_rows.regions(state) if one.is_present and one.id != me)
     return min((one.acked for one in others if one.witness == witnesses), default=state.index)
 
 
 def drop(state: State, last: LogIndex, rows_max: int) -> int:
-    """Let the oldest rows go, up to `last` and no more than so many; says how many went."""
+    """Drop up to `rows_max` of the oldest rows, through index `last`, and return how many were dropped."""
     volume = state.volume
     found = list(state.store.range(keys.outbox(LogIndex(0)), keys.outbox(LogIndex(last + 1)), rows_max))
     for key, raw in found:

@@ -1,4 +1,4 @@
-"""What a command came to. Kept for a session's retries, so these are a format too."""
+"""Command outcomes. They are stored for session retries, so they are part of the stored format."""
 
 from typing import TypeAlias
 
@@ -9,15 +9,15 @@ from dwd.model.inode import Inode
 
 
 class Done(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
-    """It happened. `inodes` are those that it touched, as they are now; the one that it is about comes first."""
+    """A successful outcome. `inodes` holds the new state of the affected inodes, with the main one first."""
 
     inodes: tuple[Inode, ...] = ()
-    orphans: tuple[InodeNumber, ...] = ()  # that lost their last name by it
+    orphans: tuple[InodeNumber, ...] = ()  # inodes that lost their last link
     value: int = 0
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """POSIX declines it; nothing changed. `number` is an errno."""
+    """A refusal with errno `number`. Nothing was changed."""
 
     number: int
 
@@ -34,8 +34,8 @@ _decoder = msgspec.msgpack.Decoder(_Box)
 
 
 def pack_outcome(outcome: Outcome) -> bytes:
-    """Encode for table Q."""
-    return _encoder.encode((outcome,))  # as a _Box
+    """Encode an outcome for table Q."""
+    return _encoder.encode((outcome,))  # same encoding as _Box
 
 
 def unpack_outcome(raw: bytes) -> Outcome:

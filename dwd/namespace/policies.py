@@ -1,11 +1,12 @@
-"""Which protection a file has: set on a directory or file itself, and handed down by copy to what is made in it.
+"""Protection policies, set on a directory or file and copied to inodes created below it.
 
-A row of table P with a protection says that it was set right there; such an inode's own value is the row's, and what
-stands above it does not reach it. Everything else has a copy, which a conversion changes inode by inode
+A row of table P with a protection marks an explicit policy. That inode takes its value from the row, and policies
+further up do not affect it. Every other inode holds an inherited copy, which a conversion updates inode by inode
 (dwd.namespace.converting).
-A file that moves to another directory has that directory's from then on. Its bytes follow, and so does a directory
-that moves, with all that is in it (dwd.namespace.arrivals). A file with several names does not know where the others
-are: it is given what is stronger, and never what is weaker.
+
+A file that moves to another directory takes that directory's protection immediately. Its data is converted later, as is
+a moved directory with all its contents (dwd.namespace.arrivals). A file with several hard links does not know where its
+other links are, so its protection is only ever strengthened.
 """
 
 import errno
@@ -25,7 +26,7 @@ from dwd.namespace.state import State
 
 
 def set_protection(state: State, op: SetProtection) -> Done:
-    """Hand a value down to one inode."""
+    """Set the inherited protection of one inode."""
     inode = _carrier(state, op.number)
     _check(op.protection)
     stale = op.changed not in {0, inode.changed}
@@ -35,7 +36,7 @@ def set_protection(state: State, op: SetProtection) -> Done:
 
 
 def set_policy(state: State, op: SetPolicy) -> Done:
-    """Set a value on an inode itself, or take it away; what is below follows by a conversion."""
+    """Set or remove an inode's explicit policy. A conversion updates the inodes below it."""
     inode = _carrier(state, op.number)
     _check(op.protection)
     own = _own(state, inode)
@@ -53,7 +54,7 @@ def set_policy(state: State, op: SetPolicy) -> Done:
 
 
 def _carrier(state: State, number: InodeNumber) -> Inode:
-    """A file or directory with a name: nothing else has bytes to protect."""
+    """Return the inode, which must be a linked file or directory: nothing else has data to protect."""
     inode = state.inode(number)
     if inode.links == 0:
         raise NamespaceRefusal(errno.ENOENT)
@@ -70,34 +71,37 @@ def _check(protection: Protection | None) -> None:
 
 
 def _own(state: State, inode: Inode) -> PolicyRecord | None:
-    """A row of table P is not looked for where there can be none."""
+    """Return an inode's explicit policy, or None, skipping the lookup if it cannot have one."""
     row = None if inode.protection is None else state.policy(inode.number)
     return None if row is None or row.protection is None else row
 
 
 def has_own(state: State, inode: Inode) -> bool:
-    """Whether a protection was set on this inode itself."""
+    """Return whether an inode has an explicit policy."""
     return _own(state, inode) is not None
 
 
 def effective(state: State, number: InodeNumber, default: Protection) -> Protection:
-    """What the bytes of a file are to be stored at; `default` is the volume's."""
+    """Return the protection at which a file's data is to be stored. `default` is the volume's protection."""
     inode = state.find_inode(number)
     return default if inode is None or inode.protection is None else inode.protection
 
 
 def ruler(state: State, number: InodeNumber) -> Inode:
-    """The nearest with a policy of its own, of a directory that has a name and those above it; or the root."""
+    """Return the nearest inode with an explicit policy at or above a linked directory, or else the root."""
     return next((one for one in _upwards(state, state.inode(number)) if has_own(state, one)), None) or state.inode(ROOT)
 
 
 def ruling(state: State, number: InodeNumber) -> Protection | None:
-    """What a directory that has a name has once all conversions are done."""
+    """Return the protection that a linked directory will have once all conversions have finished."""
     return ruler(state, number).protection
 
 
 def _upwards(state: State, directory: Inode | None) -> Iterator[Inode]:
-    """It refuses nothing, for no outcome may depend on it. In a mixture a directory may lie in itself."""
+    """Yield a directory and its ancestors.
+
+    This never raises a refusal, because no outcome may depend on it. A partially resynced tree may contain a cycle.
+    """
     passed: set[InodeNumber] = set()
     while directory is not None and directory.number not in passed:
         passed.add(directory.number)
@@ -106,17 +110,17 @@ def _upwards(state: State, directory: Inode | None) -> Iterator[Inode]:
 
 
 def strongest(protections: Iterable[Protection], default: Protection) -> Protection:
-    """The one that survives most losses, and of those the one in the fewest pieces."""
+    """Return the protection that tolerates the most failures, preferring the fewest shards."""
     return max(protections, key=_strength, default=default)
 
 
 def has_other_names(inode: Inode) -> bool:
-    """Whether it is a file that may be under several policies."""
+    """Return whether an inode is a file with several hard links, which may be under different policies."""
     return inode.links > 1 and inode.is_regular
 
 
 def is_weaker(one: Protection | None, other: Protection | None, default: Protection) -> bool:
-    """Whether `one` protects less; None is the volume's, `default`."""
+    """Return whether `one` is weaker than `other`. None stands for the volume's protection, `default`."""
     return _strength(one or default) < _strength(other or default)
 
 
@@ -125,7 +129,10 @@ def _strength(protection: Protection) -> tuple[int, int]:
 
 
 def _inherited(state: State, inode: Inode) -> Protection | None:
-    """What a directory has without a policy. A file does not know its own: its value stays until one is handed down."""
+    """Return the protection that an inode has without a policy of its own.
+
+    A file does not know its parent, so it keeps its value until a new one is propagated to it.
+    """
     if not inode.is_directory:
         return inode.protection
     return None if inode.number == ROOT else state.inode(inode.parent).protection
@@ -136,9 +143,9 @@ def _changed(state: State, inode: Inode, protection: Protection | None) -> Inode
 
 
 def on_arrival(state: State, moved: Inode, source: Inode, parent: Inode) -> Protection | None:
-    """What an inode has once it has moved from `source` into `parent`; what is left to do for it is noted.
+    """Return an inode's protection after a move from `source` to `parent`, and record any pending conversion.
 
-    Under a conversion its value does not tell what its bytes have, or what is below it.
+    During a conversion, the inode's value says nothing about its data or about the inodes below it.
     """
     if moved.protection == parent.protection and not _is_under_conversion(state, moved, source, parent):
         return moved.protection
@@ -156,15 +163,15 @@ def _is_under_conversion(state: State, moved: Inode, source: Inode, parent: Inod
 
 
 def on_link(state: State, linked: Inode, parent: Inode) -> None:
-    """A file has got a name in `parent`, which may ask for more than it has."""
+    """Record a pending conversion for a new hard link in `parent`, which may require a stronger protection."""
     if linked.protection != parent.protection and linked.is_regular and not has_own(state, linked):
         arrivals.note(state, linked.number, parent.number, parent.protection)
 
 
 def forget(state: State, inode: Inode) -> None:
-    """An inode lost its last name: nobody can ask for its policy any more. Its value stays, for it may be open.
+    """Drop the policy and conversion of an inode that lost its last link. Its value stays, as it may be open.
 
-    Only of a directory a former policy is remembered, so that the unlink of a plain file looks for no row.
+    Only directories remember a former policy, so unlinking an ordinary file needs no lookup.
     """
     if (inode.is_directory or inode.protection is not None) and state.policy(inode.number) is not None:
         state.delete(keys.policy(inode.number))
@@ -172,7 +179,7 @@ def forget(state: State, inode: Inode) -> None:
 
 
 def put_conversion(state: State, op: PutConversion) -> Done:
-    """Begin one, or change it; how long it has been going on is counted from the first."""
+    """Start or update a conversion. An update keeps the original start time."""
     inode = _carrier(state, op.number)
     _check(op.protection)
     _check(op.previous)
@@ -184,12 +191,15 @@ def put_conversion(state: State, op: PutConversion) -> Done:
     state.put_conversion(ConversionRecord(state.index, inode.number, op.protection, op.previous, op.state, started))
     arrival = arrivals.find(state, inode.number) if inode.is_directory else None
     if arrival is not None and inode.protection == op.protection == ruling(state, inode.number):
-        arrivals.drop(state, inode.number, arrival.changed)  # this is what it waited for
+        arrivals.drop(state, inode.number, arrival.changed)  # this conversion covers the pending one
     return Done()
 
 
 def drop_conversion(state: State, op: DropConversion) -> Done:
-    """Forget one; where there is none, an arrival. The outcome is the same on a replica that never noted that."""
+    """Delete a conversion or, if there is none, a pending-conversion row.
+
+    The outcome is the same on a replica that never recorded that row.
+    """
     known = state.conversion(op.number)
     if known is None:
         arrivals.drop(state, op.number, op.seen)

@@ -1,8 +1,9 @@
-"""Which region this one stands by as the home of a realm that fails over: its word and its votes, which are durable.
+"""Durable promises and votes that decide the primary of a realm with automatic failover.
 
-Rules: in one epoch a region stands by one other, and never again by who had an earlier epoch. It votes for nobody who
-lacks something that it has itself of the last home: what most regions had is in whoever most of them vote for. A home
-votes for nobody: it hears of the next one. When a vote may be given at all is a matter of clocks (dwd/geo/leases.py).
+A region supports one primary per epoch and never returns to the primary of an earlier epoch. It does not vote for a
+candidate that lacks anything it has itself received from the last primary, so whatever a majority had is present in the
+candidate that a majority elects. A primary votes for no other region; it learns of its successor afterward. When a vote
+may be cast at all depends on clocks (dwd.geo.leases).
 """
 
 import errno
@@ -20,20 +21,20 @@ from dwd.namespace.state import State
 
 
 def latest(realm: RealmRecord) -> tuple[int, RegionId]:
-    """The epoch that this region knows of, and whose it is."""
+    """Return the latest epoch of a realm that this region knows, and the region that it belongs to."""
     return max((realm.epoch, realm.home), (realm.promised, realm.promised_to))
 
 
 def is_given_up(state: State, home: RegionId) -> bool:
-    """Whether this region would have another one take its place: what comes from there now counts for nothing.
+    """Return whether this region has voted to replace `home`, so that nothing from it may be acknowledged.
 
-    Else a home could acknowledge what we have, and had not when we voted.
+    Otherwise the old primary could commit changes that this region received only after it voted.
     """
     return any(one.home == home != latest(one)[1] for one in region_rows.realms(state).values())
 
 
 def has_given_way(state: State, realm: RealmRecord) -> bool:
-    """Whether this region was told of another home in its place: of a realm, or of one that it may be a stray in."""
+    """Return whether this region has learned that it was replaced as primary of a realm or an enclosing one."""
     known = region_rows.realms(state)
     for _ in known:
         if realm.home == state.volume.region != latest(realm)[1]:
@@ -45,7 +46,10 @@ def has_given_way(state: State, realm: RealmRecord) -> bool:
 
 
 def ballot(state: State, realm: RealmRecord, epoch: int) -> Ballot | None:
-    """What this region says when it stands; None: it cannot, for it is no voter, or has no data, or a mixture."""
+    """Return this region's ballot as a candidate.
+
+    Return None if it is not a voter, stores no data, or is partially resynced.
+    """
     me, home = state.volume.region, region_rows.find_region(state, realm.home)
     if me not in realm.voters or region_rows.is_witness(state):
         return None
@@ -56,25 +60,26 @@ def ballot(state: State, realm: RealmRecord, epoch: int) -> Ballot | None:
 
 
 def objection(state: State, asked: Ballot) -> str:
-    """Why this region does not vote so; empty: it may."""
+    """Return the reason why this region rejects a ballot, or an empty string if it may vote for it."""
     realm = region_rows.realms(state).get(asked.realm)
     if realm is None:
-        return "it does not know that realm"
+        return "it does not know the realm"
     if realm.home == state.volume.region != asked.region:
-        return "it is its home"
+        return "it is the realm's primary"
     epoch, region = latest(realm)
     if asked.epoch <= epoch:
-        return f"it stands by region {region} in epoch {epoch}"
+        return f"it supports region {region} in epoch {epoch}"
     if asked.last != (realm.epoch, realm.home):
-        return "" if asked.last > (realm.epoch, realm.home) else "it knows of a later home"
-    return "it has more of the last home" if _has_more(state, realm, asked) else ""
+        return "" if asked.last > (realm.epoch, realm.home) else "it knows of a newer primary"
+    return "it has more changes from the last primary" if _has_more(state, realm, asked) else ""
 
 
 def _has_more(state: State, realm: RealmRecord, asked: Ballot) -> bool:
-    """Whether something that most regions may have confirmed is here, and not there.
+    """Return whether this region has a possibly committed command that the candidate lacks.
 
-    A command with bytes counted only where these are, and unless it is passable nothing behind it counted before it
-    did: what a witness has from there on was never acknowledged, unless somebody with data has it, too.
+    A command with segment data commits only where that data is, and unless it is passable, no later command commits
+    before it. Whatever a witness has from that point on was therefore never acknowledged, unless a data region has it
+    too.
     """
     home = region_rows.find_region(state, realm.home)
     if home is None or realm.home in {asked.region, state.volume.region} or home.applied <= asked.reached:
@@ -87,7 +92,7 @@ def _has_more(state: State, realm: RealmRecord, asked: Ballot) -> bool:
 
 
 def promise(state: State, op: Promise) -> Done:
-    """Go on standing by a region, where we do; the value counts the realms for which that is so."""
+    """Renew the promise to a region for the realms in which it is still supported. The value is their number."""
     known = region_rows.realms(state)
     ours = [
         known[number] for number, epoch in op.realms if number in known and latest(known[number]) == (epoch, op.region)
@@ -98,7 +103,11 @@ def promise(state: State, op: Promise) -> Done:
 
 
 def cast_vote(state: State, op: CastVote) -> Done:
-    """Stand by another region. Raises NamespaceRefusal(ESTALE): since that was decided something else came in."""
+    """Record a vote for a candidate.
+
+    Raises:
+        NamespaceRefusal: ESTALE if the state has changed since the vote was decided.
+    """
     realm = region_rows.realms(state).get(op.ballot.realm)
     if realm is None or realm.renewed != op.seen or objection(state, op.ballot):
         raise NamespaceRefusal(errno.ESTALE)
@@ -107,7 +116,7 @@ def cast_vote(state: State, op: CastVote) -> Done:
 
 
 def give_way(state: State, op: GiveWay) -> Done:
-    """Stand by the home that has taken our place, unless something later is known."""
+    """Accept the primary that has replaced this region, unless a later one is known."""
     realm = region_rows.realms(state).get(op.realm)
     if realm is not None and realm.home == state.volume.region != op.home and (op.epoch, op.home) > latest(realm):
         _stand_by(state, realm, op.epoch, op.home)
@@ -120,14 +129,18 @@ def _stand_by(state: State, realm: RealmRecord, epoch: int, region: RegionId) ->
 
 
 def is_known(state: State, realm: RealmRecord) -> bool:
-    """Whether most of those who voted have heard from this region, the home, that they do so no more."""
+    """Return whether a majority of the former voters know from this primary that voting has ended."""
     voters = [one for one in region_rows.regions(state) if one.id in realm.former_voters]
     aware = sum(one.id == state.volume.region or one.acked >= realm.ended for one in voters)
     return 2 * aware > len(realm.former_voters)
 
 
 def end_voting(state: State, op: EndVoting) -> Done:
-    """From now on the home needs nobody's word. Raises NamespaceRefusal(ESTALE): it is another one, or others vote."""
+    """End voting for a realm, so that its primary no longer needs a lease.
+
+    Raises:
+        NamespaceRefusal: ESTALE if the primary or epoch has changed, or the realm has voters again.
+    """
     realm = region_rows.realms(state).get(op.realm)
     if realm is None or (realm.home, realm.epoch) != (state.volume.region, op.epoch) or realm.voters:
         raise NamespaceRefusal(errno.ESTALE)

@@ -15,20 +15,20 @@ from dwd.namespace import keys, records
 from dwd.namespace.state import State
 
 _ORDINAL_MAX = (1 << keys.COOKIE_ORDINAL_BITS) - 1
-HASHES_MAX = 2048  # of a page: it takes the daemon a third of what a page of entries does
-_KEPT_MAX = 8192  # entries of a directory whose inodes are worth the store's memory: a larger one would shed all else
+HASHES_MAX = 2048  # hashes per page; costs the daemon a third as much as a page of entries
+_KEPT_MAX = 8192  # inodes of a larger directory are not cached, because they would evict everything else
 _INODES_AT_ONCE = 256
 
 
 def lookup(state: State, parent: InodeNumber, name: bytes) -> Inode | None:
-    """The inode under a name, or None. Raises NamespaceRefusal when the parent is no directory."""
+    """Return the inode for a name, or None. Raises NamespaceRefusal if the parent is not a directory."""
     state.directory(parent)
     entry = state.find_entry(parent, name)
     return None if entry is None else state.inode(entry.number)
 
 
 class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One name of a directory; listing goes on behind `cookie`. On the wire too."""
+    """One directory entry in a listing, which resumes after `cookie`. Also part of the wire format."""
 
     name: bytes
     cookie: int
@@ -36,7 +36,7 @@ class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ListedRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A Listed whose inode is still the row of the store: half of a listing's work was decoding and encoding it."""
+    """A `Listed` with its inode still encoded, because decoding and re-encoding it doubles the cost of a listing."""
 
     name: bytes
     cookie: int
@@ -44,19 +44,18 @@ class ListedRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def list_directory(state: State, number: InodeNumber, cookie: int, limit: int) -> tuple[list[Listed], bool]:
-    """At most `limit` entries behind a cookie (0: from the start), and whether that was all.
+    """Return up to `limit` entries after `cookie` (0: from the start), and whether the listing is complete.
 
-    Fewer when their names and targets are long: a page must fit in a frame.
-
-    A cookie is a name's hash and its place among the names with the same hash, so it stays right while
-    others come and go.
+    Fewer are returned if names and link targets are long, because a page must fit in a frame. A cookie consists of a
+    name's hash and its position among the names with that hash, so it stays valid while other entries are added and
+    removed.
     """
     rows, complete = list_rows(state, number, cookie, limit)
     return [Listed(row.name, row.cookie, records.INODE.decode(row.inode)) for row in rows], complete
 
 
 def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tuple[list[ListedRow], bool]:
-    """The same, with rows."""
+    """Return the same page as list_directory(), with the inodes still encoded."""
     resume, skip = _place(cookie)
     listed: list[ListedRow] = []
     hashed, ordinal, size = resume, -1, 0
@@ -79,7 +78,7 @@ def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tup
 def _with_inodes(
     state: State, number: InodeNumber, entries: Iterator[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes | None]]:
-    """The key of each entry of a directory, and its inode as the store has it."""
+    """Yield the key of each directory entry with its encoded inode."""
     directory = state.find_inode(number)
     is_large = directory is not None and directory.size > _KEPT_MAX
     while some := dict(islice(entries, _INODES_AT_ONCE)):
@@ -88,19 +87,19 @@ def _with_inodes(
 
 
 def list_hashes(state: State, number: InodeNumber, start: int) -> tuple[tuple[int, ...], bool]:
-    """The next hashes of a directory's names that are not below `start`, and whether that was all."""
+    """Return the next page of a directory's name hashes from `start` on, and whether it is the last."""
     hashes = tuple(keys.entry_hash(key) for key, _ in _entry_rows(state, number, start, HASHES_MAX))
     return hashes, len(hashes) < HASHES_MAX
 
 
 def numbers_listed(state: State, number: InodeNumber, cookie: int, limit: int) -> list[InodeNumber]:
-    """The inodes that such a page shows, and perhaps a few more."""
+    """Return the inode numbers on a page of list_directory(), and possibly a few more."""
     resume, skip = _place(cookie)
     return [records.ENTRY.decode(raw).number for _, raw in _entry_rows(state, number, resume, limit + skip)]
 
 
 def _place(cookie: int) -> tuple[int, int]:
-    """The hash at which a listing goes on, and how many names with that hash it has had."""
+    """Return the hash at which a listing resumes, and how many names with that hash to skip."""
     position = cookie - keys.COOKIE_FIRST
     return (0, 0) if position < 0 else (position >> keys.COOKIE_ORDINAL_BITS, (position & _ORDINAL_MAX) + 1)
 
@@ -110,7 +109,7 @@ def _entry_rows(state: State, number: InodeNumber, hashed: int, limit: int) -> I
 
 
 def list_xattrs(state: State, number: InodeNumber) -> list[bytes]:
-    """The names of an inode's extended attributes. Raises NamespaceRefusal: E2BIG when they are too many to be told."""
+    """Return the names of an inode's extended attributes. Raises NamespaceRefusal(E2BIG) if the list is too long."""
     state.inode(number)
     names: list[bytes] = []
     room = XATTR_LIST_BYTES_MAX
@@ -123,18 +122,18 @@ def list_xattrs(state: State, number: InodeNumber) -> list[bytes]:
 
 
 def extents_within(state: State, number: InodeNumber, start: int, end: int) -> Iterator[tuple[int, Extent]]:
-    """The extents that hold bytes of [start, end), each cut to it, in order; what lies between is a hole."""
+    """Yield the extents that overlap [start, end) in order, clipped to that range. Gaps are holes."""
     first = state.extent_at(number, start) if start < end else None
     if first is not None and first[0] + first[1].length > start:
         offset, extent = first
         skip = start - offset
         yield start, extent.part(skip, min(extent.length - skip, end - start))
         if offset + extent.length >= end:
-            return  # as most small reads do: one query, not two
+            return  # true for most small reads, and saves a second query
     for offset, extent in state.extents(number, start + 1, end):
         yield offset, extent.part(0, min(extent.length, end - offset)) if offset + extent.length > end else extent
 
 
 def orphans(state: State, limit: int) -> list[InodeNumber]:
-    """Some of the inodes that have no name."""
+    """Return up to `limit` unlinked inodes."""
     return list(islice(state.orphans(), limit))

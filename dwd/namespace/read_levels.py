@@ -1,6 +1,6 @@
-"""How fresh a read must be: the volume's level, or one that a directory hands down by copy to what is made in it.
+"""Read consistency levels: the volume default, or a level that new inodes copy from their directory.
 
-A file that moves to another directory has that directory's from then on; a directory takes along what it has.
+A file that moves to another directory takes that directory's level. A directory that moves keeps its own.
 """
 
 import errno
@@ -15,7 +15,7 @@ from dwd.namespace.state import State
 
 
 def set_read_level(state: State, op: SetReadLevel) -> Done:
-    """Say it of some inodes; the value is how many changed."""
+    """Set the read level of some inodes. The outcome's value is the number that changed."""
     if len(op.numbers) > READ_LEVELS_AT_ONCE_MAX:
         raise NamespaceRefusal(errno.EINVAL)
     changed = 0
@@ -30,13 +30,13 @@ def set_read_level(state: State, op: SetReadLevel) -> Done:
 
 
 def set_volume_read_level(state: State, op: SetVolumeReadLevel) -> Done:
-    """Say it of what has none of its own."""
+    """Set the read level for inodes that have none of their own."""
     state.volume.read_level = op.level
     return Done()
 
 
 def effective(state: State, number: InodeNumber) -> ReadLevel:
-    """How fresh a read of this inode must be; one that is not here is as the volume."""
+    """Return the read level of an inode, or the volume default if it has none or does not exist."""
     default = state.volume.read_level
     if not state.volume.has_read_levels:
         return default

@@ -1,10 +1,13 @@
-"""Realms: subtrees that one region is the home of. Only there are changes of users taken (ADR 14).
+"""Realms: subtrees with one primary region, which accepts the changes to them (ADR 14).
 
-Rules: every inode names its realm, which is its directory's when it is made. A change touches one realm: what would
-touch two is refused (EXDEV), as between file systems, and a realm's root stays where it is (EBUSY), as a mount point.
-Each new home raises the epoch of its realm; of two the one of the higher epoch is right in every region, and of two
-that took over at once the higher region. A home that was given up too early goes on in a later epoch: of what is said
-without the votes of others none begins one. What else is said of a realm comes in the order of its home.
+Every inode records its realm, inherited from its directory at creation. A change may touch only one realm. One that
+would touch two is refused with EXDEV, as between file systems, and moving or removing a realm's root is refused with
+EBUSY, as for a mount point.
+
+Each new primary increments the realm's epoch. In every region the higher epoch wins, and between simultaneous
+promotions the higher region id wins. A primary that was presumed lost too early continues in a later epoch; no update
+made without the votes of other regions starts one. All other updates to a realm are applied in the order of its
+primary's log.
 """
 
 import errno
@@ -41,8 +44,8 @@ from dwd.namespace.state import State
 _ACROSS = Refused(errno.EXDEV)
 
 
-def touched(operation: Shippable) -> tuple[InodeNumber, ...]:  # noqa: PLR0911 - one line a command
-    """The inodes whose realm a change falls under."""
+def touched(operation: Shippable) -> tuple[InodeNumber, ...]:  # noqa: PLR0911  # one line per command
+    """Return the inodes that determine which realm a change belongs to."""
     match operation:
         case MakeNode(parent=parent) | Unlink(parent=parent) | RemoveDirectory(parent=parent):
             return (parent,)
@@ -66,7 +69,10 @@ def touched(operation: Shippable) -> tuple[InodeNumber, ...]:  # noqa: PLR0911 -
 
 
 def may_change(state: State, operation: Shippable) -> RealmRecord | None:
-    """The realm that refuses this change here: send it to that realm's home, or say EROFS. None: it is taken here."""
+    """Return the realm that prevents a change from being accepted locally, or None if it is accepted.
+
+    The caller forwards the change to that realm's primary or fails it with EROFS.
+    """
     if not state.volume.region:
         return None
     for number in touched(operation):
@@ -77,7 +83,7 @@ def may_change(state: State, operation: Shippable) -> RealmRecord | None:
 
 
 def is_taken_here(state: State, realm: RealmRecord) -> bool:
-    """Whether users of this region may change what is in it; not while a whole sync puts other rows in their place."""
+    """Return whether local users may change a realm. They may not while a full resync is replacing its rows."""
     if realm.closed or (realm.merges and pledged_to(state)):
         return False
     if realm.home == state.volume.region:
@@ -88,25 +94,29 @@ def is_taken_here(state: State, realm: RealmRecord) -> bool:
 
 
 def pledged_to(state: State) -> list[RegionRecord]:
-    """The regions of which we lack what we have said that our next active-active change has seen (cuts.py)."""
+    """Return the regions whose changes this region has pledged to have seen but still lacks (dwd.namespace.cuts)."""
     said = dict(merge_rows.heard(state, state.volume.region).seen)
     lacking = [one for one in region_rows.regions(state) if one.has_data and one.applied < said.get(one.id, 0)]
     return lacking if lacking and all_apply_as(state, WITH_CUTS) else []
 
 
 def is_read_only(state: State, inode: Inode) -> bool:
-    """Whether its home is elsewhere, and changes of it are neither taken here nor sent there."""
+    """Return whether an inode's primary is remote and changes to it are neither accepted locally nor forwarded."""
     realm = region_rows.realms(state).get(inode.realm) if state.volume.region else None
     return realm is not None and not (realm.forwards or is_changed_here(state, realm))
 
 
 def is_changed_here(state: State, realm: RealmRecord) -> bool:
-    """Whether what users of this region change in it goes through our own outbox."""
+    """Return whether local users' changes to a realm go through the local outbox."""
     return realm.home == state.volume.region or realm.mode is RealmMode.ACTIVE_ACTIVE
 
 
 def check_one_realm(state: State, operation: Shippable) -> RealmId:
-    """The realm of a change. Raises NamespaceRefusal(EXDEV, EBUSY): it would touch two, or move a realm's root."""
+    """Return the realm of a change.
+
+    Raises:
+        NamespaceRefusal: EXDEV if it spans two realms; EBUSY if it would move or remove a realm's root.
+    """
     first, *others = touched(operation)
     realm = region_rows.realm_of(state, first)
     if any(region_rows.realm_of(state, number) != realm for number in others):
@@ -117,9 +127,10 @@ def check_one_realm(state: State, operation: Shippable) -> RealmId:
 
 
 def as_told(state: State, operation: Operation, outcome: Outcome) -> Outcome:
-    """An outcome as a program is to hear it: what has gone is in no other realm, though check_one_realm() says so.
+    """Return the outcome to report to an application: ENOENT instead of EXDEV if an inode no longer exists.
 
-    That is not mended in apply(), for replicas of an older version must come to the same outcomes.
+    check_one_realm() treats a deleted inode as being in another realm. That cannot be fixed in apply(), because
+    replicas running an older version must reach the same outcomes.
     """
     if outcome != _ACROSS or not isinstance(operation, Rename | Link):
         return outcome
@@ -141,14 +152,14 @@ def _check_no_root(state: State, operation: Shippable) -> None:
 
 
 def next_realm(state: State) -> RealmId:
-    """The id for the next realm that is made in this region."""
+    """Return the id for the next realm created in this region."""
     me = state.volume.region
     mine = [realm for realm in region_rows.realms(state) if realm != ROOT_REALM and realm_maker(realm) == me]
     return max(mine, default=realm_id(me, 0)) + realm_id(me, 1) - realm_id(me, 0)  # type: ignore[return-value]
 
 
 def put_realm(state: State, op: PutRealm) -> Done:
-    """Make a realm here, take one over, or say something else of one that is at home here; the value is its epoch."""
+    """Create a realm, become its primary, or update a local primary realm. The outcome's value is its epoch."""
     if op.home != state.volume.region or op.home == 0:
         raise NamespaceRefusal(errno.EROFS)
     known = region_rows.realms(state).get(op.id)
@@ -160,25 +171,26 @@ def put_realm(state: State, op: PutRealm) -> Done:
         _check_voters(op, known)
         made = with_settings(state, op, known) if op.home == known.home else _taken_over(state, op, known)
     region_rows.put_realm(state, made)
-    kept = region_rows.realms(state)[made.id] if all_apply_as(state, WITH_CUTS) else made  # only that says `merges`
+    # only the stored one has `merges`
+    kept = region_rows.realms(state)[made.id] if all_apply_as(state, WITH_CUTS) else made
     outbox.append(state, shown(kept), made.id)
     return Done(value=made.epoch)
 
 
 def shown(realm: RealmRecord) -> PutRealm:
-    """What other regions are told of a realm."""
+    """Return the command that describes a realm to other regions."""
     what = (realm.mode, realm.level, realm.forwards, realm.closed, realm.above, realm.former, realm.forked)
     return PutRealm(realm.id, realm.root, realm.home, realm.epoch, *what, realm.voters, not realm.merges)
 
 
 def recorded(state: State, op: PutRealm) -> RealmRecord:
-    """A realm as a command says it."""
+    """Build a realm record from a command."""
     what = (op.mode, op.level, op.forwards, op.closed, op.above, op.former, op.forked)
     return RealmRecord(state.index, op.id, op.root, op.home, op.epoch, *what, made=state.index, voters=op.voters)
 
 
 def with_settings(state: State, op: PutRealm, known: RealmRecord) -> RealmRecord:
-    """The same realm with another mode or level, or a later epoch of the same home."""
+    """Return the realm with the command's settings and epoch, under the same primary."""
     if op.voters:
         known = replace(known, former_voters=())
     elif known.voters:
@@ -188,14 +200,16 @@ def with_settings(state: State, op: PutRealm, known: RealmRecord) -> RealmRecord
 
 
 def may_fail_over(op: PutRealm) -> bool:
-    """Whether all that is acknowledged is in most regions."""
+    """Return whether the settings allow failover: everything acknowledged must be in a majority of regions."""
     return op.mode is RealmMode.HOME and op.level >= GeoLevel.QUORUM
 
 
 def _check_voters(op: PutRealm, known: RealmRecord) -> None:
-    """Whether these may decide who is the home.
+    """Check that the command's voters may elect the primary.
 
-    Raises NamespaceRefusal: what is acknowledged could go with a home (EINVAL), or others may decide it, too (EAGAIN).
+    Raises:
+        NamespaceRefusal: EINVAL if acknowledged changes could be lost with the primary, or voters are too few.
+        NamespaceRefusal: EAGAIN if a different set of voters may still be active.
     """
     if not op.voters:
         return
@@ -206,23 +220,23 @@ def _check_voters(op: PutRealm, known: RealmRecord) -> None:
 
 
 def is_leased(realm: RealmRecord) -> bool:
-    """Whether its home acknowledges under a lease only: others decide who that is, or may think so still."""
+    """Return whether the primary needs a lease to acknowledge: the realm has voters, or former ones may be active."""
     return bool(realm.voters or realm.former_voters)
 
 
 def is_promised(realm: RealmRecord) -> bool:
-    """Whether what is acknowledged in it outlives its home."""
+    """Return whether acknowledged changes in a realm must survive the loss of its primary."""
     return realm.level >= GeoLevel.QUORUM or is_leased(realm)
 
 
 def goes_on(op: PutRealm, known: RealmRecord) -> bool:
-    """Whether a home speaks of what it was the home of before, though in a later epoch: nothing has parted."""
+    """Return whether a command continues the same primary's history, possibly in a later epoch."""
     is_same = (op.home, op.former, op.forked) == (known.home, known.former, known.forked)
     return op.home == known.home and (op.epoch == known.epoch or (is_same and op.epoch > known.epoch))
 
 
 def _made(state: State, op: PutRealm) -> RealmRecord:
-    """A realm of a directory with all that is in it."""
+    """Create a realm from a directory and its contents."""
     root = state.directory(op.root)
     above = region_rows.realms(state).get(root.realm)
     if above is None or above.home != op.home:
@@ -240,7 +254,10 @@ def _made(state: State, op: PutRealm) -> RealmRecord:
 
 
 def is_mixture(state: State, realm: RealmRecord) -> bool:
-    """Whether what we have of a realm is no moment of its home. An older node takes an active-active one for that."""
+    """Return whether the local copy of a realm is partially resynced, matching no point in its primary's history.
+
+    An older node also assumes this of an active-active realm whose primary is being resynced.
+    """
     home = region_rows.find_region(state, realm.home)
     if realm.stray is not None or region_rows.is_copied(state, realm):
         return True
@@ -248,13 +265,13 @@ def is_mixture(state: State, realm: RealmRecord) -> bool:
 
 
 def _taken_over(state: State, op: PutRealm, known: RealmRecord) -> RealmRecord:
-    """We are its home now, with what we have of the one before."""
+    """Return the realm's record with this region as primary, starting from what it has of the former primary."""
     before, me = region_rows.find_region(state, known.home), region_rows.find_region(state, op.home)
     if before is None or is_mixture(state, known):
         raise NamespaceRefusal(errno.EBUSY)
     if me is None or me.witness:
         raise NamespaceRefusal(errno.EINVAL)
-    former = known.former_voters if op.voters == known.voters else ()  # else an operator says that they are lost
+    former = known.former_voters if op.voters == known.voters else ()  # else an operator declared them lost
     ours = {
         "former": before.id,
         "forked": before.applied,
@@ -268,9 +285,10 @@ def _taken_over(state: State, op: PutRealm, known: RealmRecord) -> RealmRecord:
 
 
 def inhabitants(state: State, root: Inode) -> tuple[Inode, ...]:
-    """A directory and all below it, but for realms that are there already: what a realm is made of.
+    """Return the inodes of a new realm: a directory and everything below it, except existing realms.
 
-    Raises NamespaceRefusal: it is too much for one command (ENOTEMPTY), or a file has a name outside, too (EXDEV).
+    Raises:
+        NamespaceRefusal: ENOTEMPTY if there are too many for one command; EXDEV if a file also has a link outside.
     """
     found = {root.number: root}
     names: Counter[InodeNumber] = Counter()
@@ -282,7 +300,7 @@ def inhabitants(state: State, root: Inode) -> tuple[Inode, ...]:
             if inode.realm != root.realm:
                 continue
             if inode.is_directory and inode.number in found:
-                raise NamespaceRefusal(errno.EXDEV)  # in a mixture it may have two names, or lie in itself
+                raise NamespaceRefusal(errno.EXDEV)  # a partially resynced tree may have duplicates or cycles
             names[inode.number] += 1
             found[inode.number] = inode
             if len(found) > REALM_INODES_MAX:
@@ -295,7 +313,7 @@ def inhabitants(state: State, root: Inode) -> tuple[Inode, ...]:
 
 
 def settle(state: State, inodes: Iterable[Inode], realm: RealmId) -> None:
-    """These are in a new realm now, and the realms that are in there are in it."""
+    """Move inodes into a new realm, and make it the parent of the realms nested among them."""
     moved = {state.change(inode, realm=realm).number for inode in inodes}
     for one in list(region_rows.realms(state).values()):
         root = state.find_inode(one.root)

@@ -1,6 +1,6 @@
-"""The values of the store's tables that are not nouns of the model.
+"""The record types of the store's tables, other than those defined in dwd.model.
 
-Each begins with the log index of its last change.
+Each record begins with the log index of its last change.
 """
 
 from enum import IntEnum
@@ -40,24 +40,24 @@ from dwd.model.topology import Domain, Standing
 
 
 class VolumeRecord(msgspec.Struct, array_like=True):
-    """Table V: the one record that counts. Changed in place while a command is applied, then put."""
+    """Table V: the single record of volume counters, modified in place during a command and then stored."""
 
     changed: LogIndex
-    seed: int  # of name hashes
+    seed: int  # for name hashes
     created: int  # ns since 1970
-    epoch: Epoch  # starts of the daemon
-    next_number: int  # every inode number ever used lies below it
+    epoch: Epoch  # number of daemon starts
+    next_number: int  # greater than every inode number ever used
     inodes: int  # orphans included
-    stored_bytes: int  # of extents in segments
-    inline_bytes: int  # of extents inline
-    read_level: ReadLevel = ReadLevel.STRONG  # of what has none of its own
-    has_read_levels: bool = False  # whether anything ever had one of its own
-    region: RegionId = NO_REGION  # which one this is
+    stored_bytes: int  # total of the extents in segments
+    inline_bytes: int  # total of the inline extents
+    read_level: ReadLevel = ReadLevel.STRONG  # default for inodes without their own
+    has_read_levels: bool = False  # whether any inode ever had its own
+    region: RegionId = NO_REGION  # this region's id
     group: bytes = b""  # 16 random bytes, the same in all regions
     outbox_rows: int = 0
-    outbox_bytes: int = 0  # of their values
-    outbox_after: LogIndex = LogIndex(0)  # rows up to here were dropped: whoever has less needs a whole sync
-    clock: int = 0  # ns since 1970: the latest time of a command, where there are regions
+    outbox_bytes: int = 0  # total size of the row values
+    outbox_after: LogIndex = LogIndex(0)  # rows up to here were dropped; a region behind it needs a full resync
+    clock: int = 0  # ns since 1970: the latest command time; geo-replicated volumes only
 
     @property
     def used(self) -> int:
@@ -66,7 +66,7 @@ class VolumeRecord(msgspec.Struct, array_like=True):
 
 
 class EntryRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table D: where a name leads."""
+    """Table D: a directory entry."""
 
     changed: LogIndex
     number: InodeNumber
@@ -74,23 +74,23 @@ class EntryRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class XattrRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table X."""
+    """Table X: the value of an extended attribute."""
 
     changed: LogIndex
     value: bytes
 
 
 class InlineRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table B: how many inline bytes a file has. Table b: how many of its bytes are missing."""
+    """Table B: a file's count of inline bytes. Table b: its count of missing bytes."""
 
     changed: LogIndex
     bytes: int
 
 
 class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table T: what was packed into a segment; extents only ever shrink within these ranges.
+    """Table T: the file ranges packed into a segment. Extents only ever shrink within these ranges.
 
-    Apart from the segment's own record, which is written anew whenever bytes of it die.
+    This is separate from the segment's record, which is rewritten whenever some of its data dies.
     """
 
     changed: LogIndex
@@ -98,34 +98,34 @@ class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table O."""
+    """Table O: an orphan."""
 
     changed: LogIndex
 
 
 class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table M. `first_kept`: outcomes of requests below it are forgotten, for the session has seen them."""
+    """Table M: a session. Outcomes of requests below `first_kept` were received and have been dropped."""
 
     changed: LogIndex
     label: str
     opened: int  # ns since 1970
     first_kept: RequestNumber
-    node: NodeId = NodeId(0)  # that it hangs on; 0: of before there were several
-    daemon: bool = False  # it is the node's own
-    next_number: InodeNumber = InodeNumber(0)  # of the inode numbers that it was lent, the first that is not used
-    numbers_end: InodeNumber = InodeNumber(0)  # behind the last of them
+    node: NodeId = NodeId(0)  # the node it is attached to; 0: opened before multi-node support
+    daemon: bool = False  # the node's own session
+    next_number: InodeNumber = InodeNumber(0)  # first unused reserved inode number
+    numbers_end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive)
 
 
 class LeaseStanding(IntEnum):
-    """How far a lease is on its way out."""
+    """The state of a lease."""
 
     HELD = 1
-    RECALLED = 2  # somebody waits for it
-    REVOKED = 3  # nobody waits any more; it is a fence for what its holder did under it, until it is returned
+    RECALLED = 2  # another client is waiting for it
+    REVOKED = 3  # no longer blocks others; fences its holder's changes until it is returned
 
 
 class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table s: a session's right to cache inodes, or to change them by itself."""
+    """Table s: a session's right to cache inodes, or to change them locally."""
 
     changed: LogIndex
     id: LeaseId
@@ -133,224 +133,222 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
     writes: bool
     standing: LeaseStanding
     numbers: tuple[InodeNumber, ...]
-    first: InodeNumber = InodeNumber(0)  # of the numbers that were lent with it
-    end: InodeNumber = InodeNumber(0)  # behind the last of them; 0: none were
-    next_number: InodeNumber = InodeNumber(0)  # the first of them that is not used
-    overtaken: tuple[InodeNumber, ...] = ()  # files that take no late bytes; beyond LEASE_INODES_MAX: none does
+    first: InodeNumber = InodeNumber(0)  # first inode number reserved with the lease
+    end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive); 0: none reserved
+    next_number: InodeNumber = InodeNumber(0)  # first unused reserved number
+    overtaken: tuple[InodeNumber, ...] = ()  # files that refuse late writes; all do if over LEASE_INODES_MAX
 
 
 class EpochRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table Y: who opened the epochs from here on, up to the next row: in a group of one there is one row."""
+    """Table Y: the node that opened the epochs from this row to the next. A single node has one row."""
 
     changed: LogIndex
     node: NodeId
 
 
 class NewestEpochRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table Z: the last epoch that a node opened."""
+    """Table Z: the latest epoch that a node opened."""
 
     changed: LogIndex
     epoch: Epoch
 
 
 class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table N: a node, as every other is to know it."""
+    """Table N: a cluster node."""
 
     changed: LogIndex
     id: NodeId
     name: str
-    address: str  # where it listens for the others
+    address: str  # peer listen address
     region: str
     zone: str
     rack: str
     standing: NodeStanding
     witness: bool
     joined: int  # ns since 1970
-    since: int  # ns since 1970: how long it stands so
+    since: int  # ns since 1970: when it entered this state
 
     @property
     def is_present(self) -> bool:
-        """Whether it was not removed."""
+        """Whether the node has not been removed."""
         return self.standing is not NodeStanding.REMOVED
 
     @property
     def labels(self) -> Labels:
-        """Where it stands."""
+        """The node's region, zone and rack."""
         return Labels(self.region, self.zone, self.rack)
 
     @property
     def domain(self) -> Domain:
-        """What its bricks are lost together with."""
+        """The failure domain of the node's bricks."""
         return self.labels.domain(self.name)
 
 
 class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table U: a token that lets one node join, until it expires."""
+    """Table U: a token that admits one node until it expires."""
 
     changed: LogIndex
     expires: int  # ns since 1970
-    node: NodeId = NodeId(0)  # that joined with it
-    key: bytes = b""  # of that node
+    node: NodeId = NodeId(0)  # the node that joined with it
+    key: bytes = b""  # hash of that node's public key
 
 
 class AuthorityRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table A: the one record of the last change of the cluster's authority; none before the first."""
+    """Table A: the latest rotation of the cluster's certificate authority. Absent before the first rotation."""
 
     changed: LogIndex
     stage: RotationStage
-    old: bytes  # PEM, certificates: no key is ever here
+    old: bytes  # PEM certificates, never a private key
     new: bytes
     begun: int  # ns since 1970
-    since: int  # ns since 1970: of the stage
+    since: int  # ns since 1970: start of the current stage
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table P: a protection that was set on this inode itself, and not handed down to it."""
+    """Table P: a protection set explicitly on an inode, rather than inherited."""
 
     changed: LogIndex
-    protection: Protection | None  # None: it was taken away from a directory, and the row only remembers it
-    previous: Protection | None = None  # what was set on it before; None: nothing; as now: it was reverted
+    protection: Protection | None  # None: removed from a directory; the row only keeps `previous`
+    previous: Protection | None = None  # the prior policy; None: none; equal to `protection`: reverted
 
 
 class BrickRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table K: a brick, as every node is to know it."""
+    """Table K: a brick."""
 
     changed: LogIndex
     id: BrickId
-    uuid: bytes  # of its superblock
+    uuid: bytes  # from its superblock
     node: NodeId
-    weight: float  # its share of what is placed
+    weight: float  # its relative share of placements
     standing: Standing
-    domain: str  # bricks of one domain share a fate
-    note: str  # why it stands so
-    since: int  # ns since 1970: how long it stands so
+    domain: str  # failure domain
+    note: str  # reason for its admin state
+    since: int  # ns since 1970: when it entered this state
 
 
 class ConversionState(IntEnum):
-    """What a conversion is at."""
+    """The state of a conversion."""
 
     RUNNING = 1
     PAUSED = 2
 
 
 class ConversionRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table J: everything below an inode is on its way to another protection."""
+    """Table J: a conversion of everything below an inode to another protection."""
 
     changed: LogIndex
     number: InodeNumber
-    protection: Protection | None  # None: the volume's
-    previous: Protection | None  # the policy that stood there before: what revert goes back to; as now: it was reverted
+    protection: Protection | None  # None: the volume default
+    previous: Protection | None  # the prior policy, which a revert restores; equal to `protection`: reverted
     state: ConversionState
     started: int  # ns since 1970
 
 
 class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table j: a file or directory whose bytes may have another protection than the directory that it came into."""
+    """Table j: a moved file or directory whose data may not have the protection of its new directory."""
 
     changed: LogIndex
     number: InodeNumber
     parent: InodeNumber
     time: int  # ns since 1970
-    others: tuple[Protection | None, ...] = ()  # that other names of the file ask for; None: the volume's
+    others: tuple[Protection | None, ...] = ()  # required by the file's other links; None: the volume default
 
 
 class ScrubRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table C: the one record of the scrub under way, or of the last one."""
+    """Table C: the single record of the current or most recent scrub."""
 
     changed: LogIndex
     started: int  # ns since 1970
     cursor: SegmentId  # every segment up to here has been read
-    finished: int  # ns since 1970; 0: it is under way
+    finished: int  # ns since 1970; 0: in progress
     segments: int
     bytes: int
     damaged: int  # shards
 
 
 class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table R: a region, this one too, as every node is to know it."""
+    """Table R: a region of the group, which may be the local one."""
 
     changed: LogIndex
     id: RegionId
     name: str
-    addresses: tuple[str, ...]  # where its nodes listen
+    addresses: tuple[str, ...]  # listen addresses of its nodes
     volume: VolumeId
-    authority: bytes  # PEM, certificates: no key is ever here
+    authority: bytes  # PEM certificates, never a private key
     standing: RegionStanding
     witness: bool
     joined: int  # ns since 1970
-    applied: LogIndex = LogIndex(0)  # how far we have its outbox
-    acked: LogIndex = LogIndex(0)  # how far it has ours
-    torn: bool = False  # what we have of it is no moment of it: a whole sync has to come, or to end
-    basis: Seen = ()  # what we had of all regions when that began
-    copied: tuple[tuple[InodeNumber, LogIndex], ...] = ()  # inodes up to this one are as of that index of its log
-    marks: tuple[tuple[LogIndex, LogIndex], ...] = ()  # (of its log, of ours): how far we had it, and when
-    limits: Schedule = ()  # how fast bytes may go between it and us
-    merging: bool = (
-        False  # though it is torn, what it does in active-active realms comes by its outbox, and not as rows
-    )
-    passed: tuple[RealmId, ...] = ()  # it was their home, by its word, while they were no realms here
-    merged: tuple[tuple[RealmId, LogIndex], ...] = ()  # these have its changes so far, whatever the cursor says
+    applied: LogIndex = LogIndex(0)  # the local cursor in its outbox
+    acked: LogIndex = LogIndex(0)  # its acknowledged cursor in the local outbox
+    torn: bool = False  # partially resynced from it: a full resync must start or finish
+    basis: Seen = ()  # the local version vector when that began
+    copied: tuple[tuple[InodeNumber, LogIndex], ...] = ()  # (inode, index): inodes up to it are as of that index
+    marks: tuple[tuple[LogIndex, LogIndex], ...] = ()  # (its index, local index): history of the cursor
+    limits: Schedule = ()  # bandwidth limits for the link to it
+    merging: bool = False  # even while `torn`, its active-active changes arrive through its outbox rather than as rows
+    passed: tuple[RealmId, ...] = ()  # realms that it claimed as primary while they did not exist here
+    merged: tuple[tuple[RealmId, LogIndex], ...] = ()  # per-realm positions that override the cursor
 
     @property
     def is_present(self) -> bool:
-        """Whether it was not removed."""
+        """Whether the region has not been removed."""
         return self.standing is not RegionStanding.REMOVED
 
     @property
     def has_data(self) -> bool:
-        """Whether it is present, and no witness."""
+        """Whether the region stores data: it has not been removed and is not a witness."""
         return self.is_present and not self.witness
 
 
 class RealmRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table H: a subtree, and which region is its home."""
+    """Table H: a realm, which is a subtree with a primary region."""
 
     changed: LogIndex
     id: RealmId
-    root: InodeNumber  # 0: it was made where nobody could know of it in time, and is no more
+    root: InodeNumber  # 0: dissolved, because a new primary never learned of it
     home: RegionId
-    epoch: int  # rises with every new home: of two the greater is right, in every region
+    epoch: int  # increases with each new primary; the higher epoch wins in every region
     mode: RealmMode
     level: GeoLevel
-    forwards: bool  # elsewhere a change is sent to the home; else it is refused
-    closed: bool = False  # no changes are taken: another region gets all there is, and takes it over
-    above: RealmId = ROOT_REALM  # that it was made in
-    former: RegionId = NO_REGION  # the home before
-    forked: LogIndex = LogIndex(0)  # what the home had of the outbox of the one before, when it took over
+    forwards: bool  # whether other regions forward changes to the primary or refuse them
+    closed: bool = False  # frozen: accepts no changes while another region catches up to take over
+    above: RealmId = ROOT_REALM  # the enclosing realm
+    former: RegionId = NO_REGION  # the previous primary
+    forked: LogIndex = LogIndex(0)  # the primary's cursor in the previous primary's outbox at promotion
     reached: LogIndex = LogIndex(
         0
-    )  # the last entry of its home's outbox that changed it here; at home: the taking over
-    made: LogIndex = LogIndex(0)  # of our log, when we first knew it
-    stray: LogIndex | None = None  # what changed of it here behind this index of our log is not as its home has it
-    strays_are_ours: bool = False  # we were its home then: our outbox has every one of these changes
-    merges: bool = False  # it is or was active-active: changes of others may still come, and find their places
-    voters: tuple[RegionId, ...] = ()  # when most of them have lost its home, one of them takes its place; none: nobody
-    former_voters: tuple[RegionId, ...] = ()  # who did so last
-    ended: LogIndex = LogIndex(0)  # of our outbox, at home: since when they do so no more
-    promised: int = 0  # the latest epoch in which we gave another region our word, or ourselves
-    promised_to: RegionId = NO_REGION  # which one
-    renewed: LogIndex = LogIndex(0)  # of our log: when we did last
+    )  # the primary's last outbox entry that changed it here; on the primary, the index of the promotion
+    made: LogIndex = LogIndex(0)  # local log index at which it became known
+    stray: LogIndex | None = None  # local changes after this local index diverge from the primary
+    strays_are_ours: bool = False  # this region was the primary then, so its outbox has all those changes
+    merges: bool = False  # is or was active-active: changes from other regions may still arrive and be merged
+    voters: tuple[RegionId, ...] = ()  # elect a new primary when a majority loses contact; empty: no failover
+    former_voters: tuple[RegionId, ...] = ()  # the previous voters
+    ended: LogIndex = LogIndex(0)  # on the primary: the outbox index at which their voting ended
+    promised: int = 0  # the latest epoch in which this region promised to support a region, possibly itself
+    promised_to: RegionId = NO_REGION  # the region that it supports
+    renewed: LogIndex = LogIndex(0)  # local log index of the latest promise
 
 
 class NameRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table n: one name of an inode in an active-active realm."""
+    """Table n: one directory entry of an inode in an active-active realm."""
 
     changed: LogIndex
-    wanted: bytes = b""  # it stands beside another that has this name
+    wanted: bytes = b""  # the intended name, if a conflicting entry took it
 
 
 class MergedRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table a: a directory that was made under a name that another had."""
+    """Table a: a directory that was merged into another with the same name."""
 
     changed: LogIndex
-    number: InodeNumber  # of the one that both are now
+    number: InodeNumber  # the merged directory
 
 
 _T = TypeVar("_T")
 
 
 class Format(Generic[_T]):
-    """Encoder and decoder of one table's values."""
+    """The encoder and decoder for one table's values."""
 
     def __init__(self, kind: type[_T]) -> None:
         self.decode = msgspec.msgpack.Decoder(kind).decode

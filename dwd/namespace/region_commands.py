@@ -1,4 +1,4 @@
-"""What the log says of regions and realms; what one region takes over from another is in commands.py."""
+"""Log commands for regions and realms. Those that carry replicated data are in dwd.namespace.commands."""
 
 from typing import TypeAlias
 
@@ -21,29 +21,29 @@ from dwd.model.segment import Placed, Segment
 
 
 class FoundRegions(msgspec.Struct, frozen=True, array_like=True, tag=31):
-    """This volume becomes the first region of a new group, and the home of all that is in it."""
+    """Make this volume the first region of a new group, and the primary of all its contents."""
 
     group: bytes  # 16 random bytes
     name: str
 
 
 class PutRegion(msgspec.Struct, frozen=True, array_like=True, tag=33):
-    """Register a region, or say something else of one; one that is removed stays so. See fences.py on `seen`."""
+    """Register or update a region. Removal is permanent. For `seen`, see dwd.namespace.fences."""
 
     id: RegionId
     name: str
-    addresses: tuple[str, ...]  # where its nodes listen
+    addresses: tuple[str, ...]  # listen addresses of its nodes
     volume: VolumeId
-    authority: bytes  # PEM: the certificates of its cluster's authority
+    authority: bytes  # PEM certificates of its cluster's CA
     standing: RegionStanding
-    witness: bool = False  # it votes, and has no data
+    witness: bool = False  # votes but stores no data
     seen: LogIndex | None = None
 
 
 class PutRealm(msgspec.Struct, frozen=True, array_like=True, tag=34):
-    """Make a realm of a directory, take one over, or say something else of one: its home speaks for it.
+    """Create a realm from a directory, take one over, or update one. Only its primary issues this command.
 
-    The first epoch is 1, and another home raises it by one.
+    The first epoch is 1, and each new primary increments it.
     """
 
     id: RealmId
@@ -52,110 +52,116 @@ class PutRealm(msgspec.Struct, frozen=True, array_like=True, tag=34):
     epoch: int
     mode: RealmMode = RealmMode.HOME
     level: GeoLevel = GeoLevel.LOCAL
-    forwards: bool = False  # elsewhere a change is sent to the home; else it is refused (EROFS)
-    closed: bool = False  # no changes are taken: another region gets all there is, and takes it over
-    above: RealmId = ROOT_REALM  # that it is made in; like what follows found when it is applied
-    former: RegionId = NO_REGION  # the home before
-    forked: LogIndex = LogIndex(0)  # what the new home had of the outbox of the one before, when it took over
-    voters: tuple[RegionId, ...] = ()  # when most of them have lost its home, one of them takes its place; none: nobody
-    never_merged: bool = False  # it is not active-active for who says this, and never was; an older region does not say
+    forwards: bool = False  # whether other regions forward changes to the primary or refuse them (EROFS)
+    closed: bool = False  # frozen: accepts no changes while another region catches up to take over
+    above: RealmId = ROOT_REALM  # the enclosing realm; determined on apply, like the next two fields
+    former: RegionId = NO_REGION  # the previous primary
+    forked: LogIndex = LogIndex(0)  # the new primary's cursor in the previous primary's outbox at promotion
+    voters: tuple[RegionId, ...] = ()  # elect a new primary when a majority loses contact; empty: no failover
+    never_merged: bool = False  # it was never active-active for the sender; older regions leave this unset
 
 
 class EnterRegions(msgspec.Struct, frozen=True, array_like=True, tag=32):
-    """This volume, which is empty, becomes a region of a group; what the others have comes by a whole sync."""
+    """Make this empty volume a region of an existing group. A full resync then delivers the contents."""
 
     group: bytes
-    region: RegionId  # which one it is
-    seed: int  # of name hashes: directories have one order everywhere
-    regions: tuple[PutRegion, ...]  # all, itself included
+    region: RegionId  # this region's id
+    seed: int  # for name hashes, so that directories have the same order everywhere
+    regions: tuple[PutRegion, ...]  # all regions, including this one
     realms: tuple[PutRealm, ...]
 
 
 class Confirm(msgspec.Struct, frozen=True, array_like=True, tag=40):
-    """Say to the others how much we have seen, as every change of an active-active realm does.
+    """Report this region's version vector to the others, as every active-active change also does.
 
-    What all have seen need not be remembered.
+    Changes that all regions have seen can then be pruned.
     """
 
 
 class SettleChanges(msgspec.Struct, frozen=True, array_like=True, tag=49):
-    """Forget some of the changes of active-active realms that all regions have seen: the value says how many."""
+    """Prune a batch of active-active changes that all regions have seen. The outcome's value is their number."""
 
 
 class MergeByName(msgspec.Struct, frozen=True, array_like=True, tag=50):
-    """From here on a late change takes back those of its own names, and not all of its directory: rows differ by it."""
+    """Enable per-entry ordering: a late change rolls back only changes to the same names, not the whole directory.
+
+    This is a logged command because it affects the stored rows.
+    """
 
 
 class Uncover(msgspec.Struct, frozen=True, array_like=True, tag=51):
-    """Bytes that missing ones cover were copied to a segment, and are those of their files again."""
+    """Restore shadowed extents, already copied to a new segment, as the data of their files."""
 
     realm: RealmId
-    seen: LogIndex  # when they were read: one that has changed since is passed over
+    seen: LogIndex  # index at which they were read; any that changed since is skipped
     segment: Segment
     pieces: tuple[Placed, ...]
 
 
 class SettleConflict(msgspec.Struct, frozen=True, array_like=True, tag=41):
-    """Somebody has looked at a conflict, and both files are to stay."""
+    """Mark a conflict as resolved, keeping both files."""
 
-    number: InodeNumber  # of the one that was kept
+    number: InodeNumber  # the preserved inode
 
 
 class Contest(msgspec.Struct, frozen=True, array_like=True):
-    """What conflicts have left of an inode, as a whole sync brings it."""
+    """The conflict state of an inode, as sent in a full resync."""
 
     number: InodeNumber
     conflict: tuple[ConflictKind, int, RegionId, RegionId, InodeNumber, bool] | None  # table x, from `kind` on
-    names: tuple[tuple[InodeNumber, bytes, bytes], ...]  # (directory, name, the name that it wanted)
+    names: tuple[tuple[InodeNumber, bytes, bytes], ...]  # (directory, name, intended name)
 
 
 class Cut(msgspec.Struct, frozen=True, array_like=True):
-    """A whole sync is of a snapshot without the active-active changes that are not settled (dwd.namespace.cuts)."""
+    """A stable cut: a resync snapshot without the unstable active-active changes (dwd.namespace.cuts)."""
 
-    clock: int  # ns since 1970: later than every change that the home had
-    steady: LogIndex  # of its log: rows that were put up to here are in the cut as they are there
-    unsettled: Seen | None  # of each region the first change that is left out; None: no cut can be made now
+    clock: int  # ns since 1970: later than every change that the primary had
+    steady: LogIndex  # rows last written up to this index of the primary's log are unaffected by the cut
+    unsettled: Seen | None  # each region's first excluded change; None: no cut is possible now
 
 
 class Acked(msgspec.Struct, frozen=True, array_like=True, tag=37):
-    """A region has our outbox up to here; what all have is dropped, some rows at a time: the value says how many."""
+    """Record that a region has the local outbox up to `index`, and drop a batch of rows that all regions have.
+
+    The outcome's value is the number of rows dropped.
+    """
 
     region: RegionId
     index: LogIndex
 
 
 class AwaitSync(msgspec.Struct, frozen=True, array_like=True, tag=52):
-    """A region begins a whole sync of ours: segments that die from here on are kept until it says that it has that."""
+    """Record that a region is starting a full resync. Segments that die are kept until it acknowledges the end."""
 
     region: RegionId
 
 
 class CopyAnew(msgspec.Struct, frozen=True, array_like=True, tag=54):
-    """The rows of a region's active-active realms are to take the place of ours: no change makes them alike."""
+    """Schedule a fresh copy of a region's active-active realms, because no change can reconcile them."""
 
     region: RegionId
 
 
 class PutOffCopy(msgspec.Struct, frozen=True, array_like=True, tag=55):
-    """Other realms go on by their changes while those of this home wait to be copied; or they do so no more."""
+    """Defer or resume the copy from a primary. While it is deferred, other realms keep merging changes."""
 
     region: RegionId
     is_put_off: bool
 
 
 class TakeMixture(msgspec.Struct, frozen=True, array_like=True, tag=53):
-    """Rows that make a tree of what a whole sync has left of some realms; or this region becomes the home of one."""
+    """One step of a forced promotion: repair the tree of partially resynced realms, or become primary of one."""
 
-    realms: tuple[tuple[RealmId, int], ...]  # each with the epoch that is known of it
+    realms: tuple[tuple[RealmId, int], ...]  # (realm, its known epoch)
     inodes: tuple[Inode, ...] = ()  # as in a Transfer
     entries: tuple[tuple[InodeNumber, bytes, InodeNumber], ...] = ()
-    takes: bool = False  # then it names one: a command has one row in the outbox
+    takes: bool = False  # become the primary; names one realm, because a command has one outbox row
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=43):
-    """This region goes on standing by another as the home of realms, each in an epoch: it helps nobody else for now.
+    """Renew this region's promise to support only `region` as primary of some realms, each in a given epoch.
 
-    The value counts the realms for which that is so.
+    The outcome's value is the number of realms for which the promise was renewed.
     """
 
     region: RegionId
@@ -163,32 +169,32 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, tag=43):
 
 
 class Ballot(msgspec.Struct, frozen=True, array_like=True):
-    """A region would be the home of a realm, and says how much it has of the last one."""
+    """A region's candidacy for primary of a realm, with its position in the last primary's outbox."""
 
     realm: RealmId
-    epoch: int  # that it would begin
+    epoch: int  # the epoch that it would start
     region: RegionId
-    last: tuple[int, RegionId]  # the epoch and the home that it knows
-    reached: LogIndex  # what it has of that home's outbox
-    voters: tuple[RegionId, ...]  # as it knows them from there
+    last: tuple[int, RegionId]  # the latest epoch and primary that it knows
+    reached: LogIndex  # its cursor in that primary's outbox
+    voters: tuple[RegionId, ...]  # the voters, as it learned them from that primary
 
 
 class CastVote(msgspec.Struct, frozen=True, array_like=True, tag=44):
-    """This region stands by another from now on, as the home that a ballot makes of it."""
+    """Vote for the candidate on a ballot, and support it as primary from now on."""
 
     ballot: Ballot
-    seen: LogIndex  # the last promise that was looked at: its time is over
+    seen: LogIndex  # index of the last promise, which the proposer found expired
 
 
 class EndVoting(msgspec.Struct, frozen=True, array_like=True, tag=45):
-    """Nobody decides any more who is the home of a realm: most voters stood by it when they knew that."""
+    """End automatic failover for a realm, once a majority of its voters have confirmed that they know."""
 
     realm: RealmId
     epoch: int
 
 
 class GiveWay(msgspec.Struct, frozen=True, array_like=True, tag=48):
-    """A third region knows another home in the place of this one, which stands by that until its own word comes."""
+    """Step down for a new primary reported by a third region, until that primary's own update arrives."""
 
     realm: RealmId
     epoch: int
@@ -196,26 +202,26 @@ class GiveWay(msgspec.Struct, frozen=True, array_like=True, tag=48):
 
 
 class LimitRegion(msgspec.Struct, frozen=True, array_like=True, tag=46):
-    """Say how fast bytes may go between this region and another, from one minute of the day (UTC) to another."""
+    """Limit the bandwidth to another region between two minutes of the day (UTC)."""
 
     region: RegionId
-    rate: int  # bytes a second; 0: no bound
+    rate: int  # bytes per second; 0: unlimited
     begins: int = 0
-    ends: int = 0  # the same: all day
+    ends: int = 0  # equal to `begins`: all day
 
 
 class SpendToken(msgspec.Struct, frozen=True, array_like=True, tag=39):
-    """A region joins with a token, which lets nobody else in from then on. Spent again by the same, it is done."""
+    """Consume a region's join token, so that it admits no other region. A retry by the same user succeeds."""
 
-    hash: bytes  # of the secret
-    user: bytes  # blake3 of who uses it
+    hash: bytes  # hash of the secret
+    user: bytes  # blake3 of the joining region's identity
 
 
-# No region decides these alone.
+# Commands that are part of an agreement between regions.
 OfAgreement: TypeAlias = (
     Promise | CastVote | EndVoting | GiveWay | Confirm | SettleChanges | MergeByName | SettleConflict
 )
-# All but those that bring another region's changes or rows.
+# All region commands except those that carry another region's changes or rows.
 AboutRegions: TypeAlias = (
     FoundRegions
     | EnterRegions

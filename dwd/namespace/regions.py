@@ -1,4 +1,4 @@
-"""The regions of a group, as each of them knows the others."""
+"""Replicated membership of a group of regions."""
 
 import errno
 from typing import Final
@@ -30,7 +30,7 @@ _GROUP_BYTES: Final = 16
 
 
 def found_regions(state: State, op: FoundRegions) -> Done:
-    """This volume is the first region, and the home of its root. What is in it now goes to others by a whole sync."""
+    """Make this volume the first region and the root's primary. Others get its existing contents by full resync."""
     _check_alone(state, op.group)
     _check_name(state, FOUNDER, op.name)
     state.volume.region, state.volume.group = FOUNDER, op.group
@@ -55,7 +55,7 @@ def _check_alone(state: State, group: bytes) -> None:
 
 
 def enter_regions(state: State, op: EnterRegions) -> Done:
-    """This volume is empty, and becomes one region more; of each home it needs a whole sync."""
+    """Add this empty volume to a group as a region. It then needs a full resync from each primary."""
     _check_alone(state, op.group)
     if state.inode(ROOT).size or state.volume.inodes > 1:
         raise NamespaceRefusal(errno.ENOTEMPTY)
@@ -77,7 +77,7 @@ def enter_regions(state: State, op: EnterRegions) -> Done:
 
 
 def put_region(state: State, op: PutRegion) -> Done:
-    """Register a region or change its record; cursors stay as they are."""
+    """Register a region or update its record, preserving its cursors."""
     if not state.volume.region or not 1 <= op.id <= REGIONS_MAX or len(op.authority) > AUTHORITY_BYTES_MAX:
         raise NamespaceRefusal(errno.EINVAL)
     known = region_rows.find_region(state, op.id)
@@ -106,7 +106,7 @@ def _recorded(state: State, op: PutRegion, *, torn: bool, known: RegionRecord | 
 
 
 def limit_region(state: State, op: LimitRegion) -> Done:
-    """Have bytes go slower or faster between this region and another; the value is its id."""
+    """Set a bandwidth limit for the link to another region. The outcome's value is that region's id."""
     known = region_rows.find_region(state, op.region)
     if known is None or not known.is_present or op.region == state.volume.region:
         raise NamespaceRefusal(errno.ENOENT)
@@ -118,5 +118,5 @@ def limit_region(state: State, op: LimitRegion) -> Done:
 
 
 def next_region(state: State) -> RegionId:
-    """The id for the next region that joins; above REGIONS_MAX there is no room for one."""
+    """Return the id for the next region to join. A value above REGIONS_MAX means that the group is full."""
     return RegionId(max(region.id for region in region_rows.regions(state)) + 1)

@@ -1,7 +1,7 @@
-"""Which bytes are to be packed anew: those of segments that are mostly dead, and those that came inline.
+"""Compaction planning for mostly dead segments and for inline data.
 
-Pure plans; dwd.services.upkeep.repacker performs them. A segment is worth it when less than half of it lives. What goes
-into one segment has one protection: that of the files it belongs to.
+The plans are pure; dwd.services.upkeep.repacker executes them. A segment is compacted when less than half of it is
+live. All data in a new segment has one protection, that of the files it belongs to.
 """
 
 from collections.abc import Generator, Iterable, Iterator
@@ -20,9 +20,9 @@ from dwd.namespace.policies import effective
 from dwd.namespace.state import State
 
 _LIVE_SHARE_LEAST: Final = 0.5
-_SCAN_ROWS: Final = 512  # looked at by one plan, so that planning takes bounded time
-_LOOK_RANGES: Final = 256  # looked for at a time: some five milliseconds
-_GAP_BYTES_MAX: Final = 64 * KIB  # dead bytes between two living pieces that cost less to read than a second read does
+_SCAN_ROWS: Final = 512  # rows examined per plan, to bound planning time
+_LOOK_RANGES: Final = 256  # ranges looked up between yields: about five milliseconds
+_GAP_BYTES_MAX: Final = 64 * KIB  # reading a dead gap up to this size is cheaper than a second read
 
 
 @attrs.frozen
@@ -34,13 +34,13 @@ class Move:
     extent: Extent
 
     def relocation(self, at: int) -> Relocation:
-        """The same, for the log."""
+        """Return this move as a log record, given its offset in the new segment."""
         return Relocation(self.number, self.offset, self.extent.length, self.extent.changed, at)
 
 
 @attrs.frozen
 class RepackPlan:
-    """At most a segment's worth of moves, and what that segment is to be stored at."""
+    """The moves for at most one new segment, and that segment's protection."""
 
     moves: tuple[Move, ...]
     protection: Protection
@@ -52,7 +52,7 @@ class RepackPlan:
 
 
 def runs_of(moves: Iterable[Move]) -> list[list[Move]]:
-    """The moves in their order; those that lie close behind each other in one segment are read together."""
+    """Group consecutive moves that are close together in one segment, so that each group is read at once."""
     runs: list[list[Move]] = []
     for move in moves:
         if runs and _is_close_behind(runs[-1][-1].extent, move.extent):
@@ -68,7 +68,7 @@ def _is_close_behind(before: Extent, extent: Extent) -> bool:
 
 
 def bounded(moves: Iterable[Move], protection: Protection) -> RepackPlan:
-    """As many of the moves, in order, as one segment takes."""
+    """Return a plan with the longest prefix of `moves` that fits in one segment."""
     chosen: list[Move] = []
     total = 0
     for move in moves:
@@ -80,9 +80,9 @@ def bounded(moves: Iterable[Move], protection: Protection) -> RepackPlan:
 
 
 def planning_inline(state: State, default: Protection) -> Generator[None, None, RepackPlan]:
-    """Bytes that came inline, file by file: of those that have the first one's protection.
+    """Plan to pack inline data, file by file, for the files that have the same protection as the first.
 
-    Yields as planning_compaction() does: a file may have a million other extents.
+    This generator yields as planning_compaction() does, because a file may have a million other extents.
     """
     rows = state.store.range(*keys.table(b"B"), _SCAN_ROWS)
     numbers = [number for key, _ in rows if not state.is_reaped_in_part(number := InodeNumber(keys.number_of(key)))]
@@ -109,16 +109,19 @@ def planning_inline(state: State, default: Protection) -> Generator[None, None, 
 def planning_compaction(
     state: State, after: SegmentId, default: Protection
 ) -> Generator[None, None, tuple[RepackPlan, SegmentId]]:
-    """What still lives of mostly dead segments with ids above `after`; and where to look next (0: from the start).
+    """Plan to move the live data of mostly dead segments with ids above `after`.
 
-    All of it has one protection: the first that is found. What has another is left to the next plan.
-    Yields every few milliseconds, and the state may change meanwhile: what has changed is not moved in the end.
+    Return the plan and the id to resume after (0: from the start). The plan covers the first protection found; data
+    with another protection is left for the next plan.
+
+    This generator yields every few milliseconds, and the state may change meanwhile. Extents that have changed are
+    skipped when the plan is applied.
     """
     start = keys.segment(SegmentId(after + 1))
     rows = list(state.store.range(start, keys.table(b"S")[1], _SCAN_ROWS))
     packing = _Packing(state, default)
     seen = after
-    left: SegmentId | None = None  # in front of the first segment of which something is left
+    left: SegmentId | None = None  # resume position before the first segment with data left over
     for _, raw in rows:
         segment = records.SEGMENT.decode(raw)
         if segment.live < segment.length * _LIVE_SHARE_LEAST:
@@ -130,7 +133,7 @@ def planning_compaction(
                 yield
             alike = packing.alike(living)
             if not packing.fits(alike):
-                # One that is too much for a plan of its own goes in several, of which this is the first.
+                # A segment too large for one plan is split over several, of which this is the first.
                 plan = packing.plan() if packing.moves else bounded(alike, packing.protection)
                 return plan, seen if left is None else left
             packing.add(alike)
@@ -142,7 +145,7 @@ def planning_compaction(
 
 
 class _Packing:
-    """Moves for one segment, all of the protection that the first has."""
+    """A builder for the moves into one segment, all with the protection of the first."""
 
     def __init__(self, state: State, default: Protection) -> None:
         self._state = state
@@ -153,23 +156,23 @@ class _Packing:
         self.moves: list[Move] = []
 
     def alike(self, living: list[Move]) -> list[Move]:
-        """Those that may go into this segment."""
+        """Return the moves that have this segment's protection."""
         if not self.moves and living:
             self.protection = self._of(living[0].number)
         return [move for move in living if self._of(move.number) == self.protection]
 
     def fits(self, moves: list[Move]) -> bool:
-        """Whether there is room for all of them."""
+        """Return whether all of `moves` fit in the segment."""
         size = self._bytes + sum(move.extent.length for move in moves)
         return size <= SEGMENT_BYTES_MAX and len(self.moves) + len(moves) <= SEGMENT_RANGES_MAX
 
     def add(self, moves: list[Move]) -> None:
-        """Take them."""
+        """Add moves to the plan."""
         self.moves += moves
         self._bytes += sum(move.extent.length for move in moves)
 
     def plan(self) -> RepackPlan:
-        """What was taken."""
+        """Return the plan built so far."""
         return RepackPlan(tuple(self.moves), self.protection)
 
     def _of(self, number: InodeNumber) -> Protection:
@@ -180,9 +183,9 @@ class _Packing:
 
 
 def living_in(state: State, segment: Segment) -> Iterator[Move]:
-    """The extents that point into a segment: what was packed tells where to look, and each is left of one range.
+    """Yield the live extents of a segment, each the remainder of one range that was packed into it.
 
-    Ranges of one file may have covered each other: then the places in the segment tell whose it is.
+    Ranges of one file may have overwritten each other, so segment offsets identify the range that an extent came from.
     """
     return _living_of(state, segment, state.contents(segment.id))
 
@@ -195,7 +198,7 @@ def _living_of(state: State, segment: Segment, contents: Iterable[Placed]) -> It
 
 
 def _extents_within(state: State, placed: Placed) -> Iterable[tuple[int, Extent]]:
-    """What is written again mostly has the same places, and one row is found much quicker than a range of them."""
+    """Return the extents in a packed range, trying an exact lookup first: it usually hits and is much faster."""
     first = state.find_extent(placed.inode, placed.offset)
     if first is not None and first.length >= placed.length:
         return ((placed.offset, first),)

@@ -1,9 +1,9 @@
-"""Apply what another region has shipped: in its order, with its times and numbers, each command once.
+"""Application of commands shipped by another region: in order, with their times and numbers, exactly once.
 
-Rules: the cursor moves in the step that applies, so whatever is sent twice is void. What was shipped was applied at its
-home, and is applied here to the same rows: it can fail only for an inode without a name, which was reaped here before.
-If anything else fails, the two have diverged: that is not passed over, but mended by a whole sync of everything. A
-command that changes what is not (any more) that region's to change is passed over.
+The cursor advances in the same step that applies the commands, so duplicates are ignored. A shipped command succeeded
+on its primary and is applied here to the same rows, so it can fail only for an unlinked inode that was already reaped
+locally. Any other failure means that the regions have diverged, which triggers a full resync of everything. A command
+that changes something its region is not, or is no longer, the primary of is skipped.
 """
 
 import errno
@@ -37,12 +37,12 @@ from dwd.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.namespace.shipping import Dispatch
 from dwd.namespace.state import State
 
-_MARKS_MAX: Final = 32  # of a region; the older, the wider apart
+_MARKS_MAX: Final = 32  # cursor marks per region; older ones are spaced further apart
 
 
 @attrs.define(eq=False)
 class _Came:
-    """What one Replicate has changed so far."""
+    """The changes made so far by one Replicate."""
 
     inodes: dict[InodeNumber, Inode] = attrs.field(factory=dict)
     orphans: list[InodeNumber] = attrs.field(factory=list)
@@ -50,10 +50,10 @@ class _Came:
 
 
 def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
-    """Apply what came, if we are where it begins; the value is where we are then.
+    """Apply a batch if it starts at the local cursor. The outcome's value is the resulting cursor.
 
-    That may be before its end: a realm has a new home, which had less or more of the old one than we have, and a whole
-    sync must come.
+    The cursor may stop before the end of the batch. This happens when a realm has a new primary that had more or less
+    of the old primary's changes than this region, so that a full resync is needed.
     """
     origin = region_rows.find_region(state, op.region)
     if origin is None or not origin.is_present or op.region == state.volume.region:
@@ -65,7 +65,7 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
     _check(state, op)
     came, now = _Came(), state.time
     at, state.origin = op.upto, op.region
-    merged: list[Shipped] = []  # a run of changes that have their places among ours
+    merged: list[Shipped] = []  # consecutive active-active changes waiting to be merged
     for entry in op.entries:
         if entry.meant is not None:
             if merging.awaited(state, op.region, entry):
@@ -92,13 +92,13 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
 
 
 def _only_merges(state: State, op: Replicate) -> bool:
-    """Whether it is what goes with a whole sync: the changes of active-active realms, without all others."""
+    """Return whether a batch may accompany a full resync, because it has only active-active changes."""
     is_taken = merging.has_merging(state) and not merging.held_up_by(state)
     return is_taken and all(entry.meant is not None for entry in op.entries)
 
 
 def _merge(state: State, origin: RegionId, entries: list[Shipped], dispatch: Dispatch, came: _Came) -> None:
-    """Apply the run that is over."""
+    """Merge the collected active-active changes and clear the list."""
     merged = merging.merge(state, origin, entries, dispatch)
     came.inodes.update(merged.inodes)
     came.orphans += merged.orphans
@@ -107,7 +107,7 @@ def _merge(state: State, origin: RegionId, entries: list[Shipped], dispatch: Dis
 
 
 def _check(state: State, op: Replicate) -> None:
-    """All of it before any of it is applied."""
+    """Validate the entire batch before any of it is applied."""
     if len(op.entries) > REPLICATED_MAX:
         raise NamespaceRefusal(errno.EINVAL)
     last, bucket = op.after, region_bucket(op.region)
@@ -118,11 +118,11 @@ def _check(state: State, op: Replicate) -> None:
             raise NamespaceRefusal(errno.EINVAL)
         last = entry.index
         if entry.meant is not None and merging.is_ahead(entry, state.time):
-            raise NamespaceRefusal(errno.ETIME, f"its clock is {entry.time - state.time} ns ahead")
+            raise NamespaceRefusal(errno.ETIME, f"the source region's clock is {entry.time - state.time} ns ahead")
         if isinstance(operation, MakeNode) and inode_bucket(operation.number) != bucket:
             raise NamespaceRefusal(errno.EINVAL)
         if isinstance(operation, PutRealm) and operation.home != op.region:
-            raise NamespaceRefusal(errno.EINVAL)  # only its home speaks for a realm
+            raise NamespaceRefusal(errno.EINVAL)  # only a realm's primary may update it
         if isinstance(operation, StoreData) and operation.segment is not None:
             check_epoch(state, operation.segment)
             if operation.segment.id in segments or state.names_segment(operation.segment.id):
@@ -131,7 +131,7 @@ def _check(state: State, op: Replicate) -> None:
 
 
 def _apply(state: State, origin: RegionId, entry: Shipped, dispatch: Dispatch, came: _Came) -> bool:
-    """Whether it came to what it came to at its home."""
+    """Apply one command, and return whether it had the same result as on its primary."""
     operation = _its_own(state, origin, entry)
     if operation is None:
         return True
@@ -149,9 +149,9 @@ def _apply(state: State, origin: RegionId, entry: Shipped, dispatch: Dispatch, c
 
 
 def _may_be_stray(state: State, origin: RegionRecord, entry: Shipped) -> bool:
-    """Whether it changes what its region may have made in a realm that was not its own: then nothing has diverged.
+    """Return whether a failed command may be a leftover from a realm that its region lost, not a divergence.
 
-    A command does not say its realm, and what is not here has none.
+    A command does not name its realm, and an inode that is absent locally has none.
     """
     has_lost = any(one.former == origin.id != one.home for one in region_rows.realms(state).values())
     is_absent = None in map(state.find_inode, realms.touched(entry.operation))
@@ -159,7 +159,7 @@ def _may_be_stray(state: State, origin: RegionRecord, entry: Shipped) -> bool:
 
 
 def _is_of_an_orphan(state: State, operation: Shippable) -> bool:
-    """Whether it changes a file without a name, which lives on only where somebody holds it."""
+    """Return whether an operation changes an unlinked file, which exists only in regions where it is open."""
     if not isinstance(operation, SetAttributes | SetXattr | RemoveXattr):
         return False
     inode = state.find_inode(operation.number)
@@ -167,7 +167,7 @@ def _is_of_an_orphan(state: State, operation: Shippable) -> bool:
 
 
 def _its_own(state: State, origin: RegionId, entry: Shipped) -> Shippable | None:
-    """The part of a command that is its region's to say: of a StoreData some files may be."""
+    """Return the part of a command that its region may apply, or None. A StoreData is filtered by file."""
     operation, is_home = entry.operation, _is_home(state, origin, entry.index)
     if isinstance(operation, StoreData):
         return replace(operation, files=tuple(file for file in operation.files if is_home(file.number)))
@@ -175,7 +175,7 @@ def _its_own(state: State, origin: RegionId, entry: Shipped) -> Shippable | None
 
 
 def _is_home(state: State, origin: RegionId, index: LogIndex) -> Callable[[InodeNumber], bool]:
-    """Whether a region may change an inode by what it shipped at `index`, and we do not have that already."""
+    """Return a predicate for the inodes that `origin` may change at `index` and that lack this change."""
 
     def answer(number: InodeNumber) -> bool:
         realm = region_rows.realms(state).get(region_rows.realm_of(state, number))
@@ -185,7 +185,7 @@ def _is_home(state: State, origin: RegionId, index: LogIndex) -> Callable[[Inode
 
 
 def _arrive(state: State, region: RegionId, at: LogIndex, came: _Came) -> None:
-    """Move the cursor."""
+    """Advance the cursor."""
     for number, index in came.reached.items():
         realm = region_rows.realms(state)[number]
         region_rows.put_realm(state, replace(realm, changed=state.index, reached=max(index, realm.reached)))
@@ -196,7 +196,7 @@ def _arrive(state: State, region: RegionId, at: LogIndex, came: _Came) -> None:
 
 
 def _thinned(marks: tuple[tuple[LogIndex, LogIndex], ...]) -> tuple[tuple[LogIndex, LogIndex], ...]:
-    """Every other one of the older half goes when there are too many."""
+    """Drop every other mark in the older half when there are too many."""
     if len(marks) <= _MARKS_MAX:
         return marks
     half = len(marks) // 2

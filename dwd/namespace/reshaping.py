@@ -1,9 +1,10 @@
-"""A realm gets another shape only when all regions agree on what it is: who its home is, and what is in it (ADR 37).
+"""Reconfiguration of a realm, which requires all regions to agree on its primary and contents (ADR 37).
 
-Rules: each region makes a realm of what it has below a directory, and a change that is taken back has its inodes as
-they were, in the realm of then. So where all write, nothing may be on its way or remembered when a directory is set
-apart. And nothing that was done under a home that lost may come when its realm takes everybody's changes. So the home
-closes the realm, and waits until every region has what every other did before it heard of that.
+Each region builds a new realm from what it has below a directory, and a rollback restores inodes with their earlier
+realm. In an active-active realm, no change may therefore be in flight or retained when a directory is split off.
+Likewise, no change made under a replaced primary may arrive after its realm has become active-active. The primary
+therefore freezes the realm and waits until every region has all the changes that the others made before they learned of
+the freeze.
 """
 
 import attrs
@@ -21,9 +22,9 @@ from dwd.namespace.state import State
 
 
 def needs_agreement(realm: RealmRecord, said: PutRealm) -> bool:
-    """Whether this may be said only under an Agreement on `realm`: of that itself, or of a new one in it.
+    """Return whether an update to `realm`, or a new realm inside it, requires an `Agreement`.
 
-    The first home of a realm that was never active-active needs nobody: it loses to whoever has taken its place.
+    The first primary of a realm that was never active-active needs none, because it loses to any successor.
     """
     if realm.merges:
         return said.id != realm.id or (realm.mode, said.mode) == (RealmMode.ACTIVE_ACTIVE, RealmMode.HOME)
@@ -31,49 +32,56 @@ def needs_agreement(realm: RealmRecord, said: PutRealm) -> bool:
 
 
 def for_joiner(realm: RealmRecord) -> PutRealm:
-    """What a region with data is told of a realm when it joins. One that was active-active once is so at first.
+    """Return the description of a realm for a joining data region.
 
-    Nothing else would say that its changes are merged for good. Its mode comes with the first word of its home.
+    A realm that was ever active-active is first described as such, because nothing else would tell the new region that
+    its changes are always merged. The actual mode arrives with the primary's first update.
     """
     return replace(shown(realm), mode=RealmMode.ACTIVE_ACTIVE) if realm.merges else shown(realm)
 
 
 @attrs.define(eq=False)
 class Agreement:
-    """What the home has heard since it closed a realm, by the command at index `closed` of its log."""
+    """The positions that regions have reported since the primary froze a realm at log index `closed`."""
 
     realm: RealmId
     closed: LogIndex
-    _last: dict[RegionId, LogIndex] = attrs.field(factory=dict, init=False)  # none behind it changes the realm
+    _last: dict[RegionId, LogIndex] = attrs.field(factory=dict, init=False)  # no later change affects the realm
     _positions: dict[RegionId, dict[RegionId, LogIndex]] = attrs.field(factory=dict, init=False)
-    _all_here: int | None = attrs.field(default=None, init=False)  # our clock when all of that had come, in ns
+    _all_here: int | None = attrs.field(default=None, init=False)  # local clock (ns) when all had arrived
 
     def hear(self, state: State, region: RegionRecord, moment: Moment) -> None:
-        """Another region says where it stands. Raises RegionRefused: it has heard us, and takes itself for the home."""
+        """Record another region's position.
+
+        Raises:
+            RegionRefused: that region has seen the freeze but considers itself the primary.
+        """
         position = self._positions[region.id] = dict(moment.position)
         if position.get(state.volume.region, 0) < self.closed:
             return
         if self.realm in moment.realms:
-            raise RegionRefused(f"region {region.name} has taken it over: say that there, when `dwd geo ls` agrees")
+            raise RegionRefused(
+                f"region {region.name} has taken it over: run the command there once `dwd geo ls` shows that"
+            )
         if region.id not in self._last:
             self._last[region.id], self._all_here = position.get(region.id, LogIndex(0)), None
 
     @property
     def awaits_words(self) -> bool:
-        """Whether all has come, and has to be settled: on an idle volume that may need words that nobody owes."""
+        """Whether all changes have arrived and only need to become stable, which may take extra Confirms when idle."""
         return self._all_here is not None
 
     def hindrance(self, state: State) -> str:
-        """What is waited for; empty: all agree."""
+        """Return what the agreement is waiting for, or an empty string if all regions agree."""
         others = cuts.others(state)
         if deaf := [one.name for one in others if one.id not in self._last]:
-            return f"region {deaf[0]} has not heard of it"
+            return f"region {deaf[0]} has not acknowledged the freeze"
         for one in others:
             positions = (self._positions[other.id].get(one.id, 0) for other in others)
             if one.torn or min(one.applied, *positions) < self._last[one.id]:
-                return f"changes of region {one.name} have not come to all others"
+                return f"changes from region {one.name} have not reached all other regions"
         if self._all_here is None:
             self._all_here = state.volume.clock
         oldest = state.store.range(*keys.table(b"L"), 1)
         is_settled = all(keys.stamp_of(key).time > self._all_here for key, _ in oldest)
-        return "" if is_settled else "what was changed in active-active directories is not settled"
+        return "" if is_settled else "changes in active-active directories are not yet causally stable"

@@ -1,9 +1,11 @@
-"""What a change of an active-active realm comes to where it does not find things as its region had them.
+"""Conflict resolution for active-active changes that find a different state than their region had.
 
-A change is applied behind all that have earlier stamps, whether its region had seen them or not. Where it had, this is
-what a single volume does. Where not, nobody's bytes go: two things of one name stand side by side, directories become
-one, a file that was written twice is two files, and what one removed while another wrote to it or filled it stays.
-Nothing here may depend on anything but the changes before it in that order: so every region comes to the same.
+A change is applied after all changes with earlier stamps, whether or not its region had seen them. If it had, the
+result is the same as on a single volume. If not, no data is lost: two entries with the same name are both kept,
+directories with the same name are merged, a file written concurrently becomes two files, and anything removed while
+another region wrote to it or added to it is kept.
+
+Resolution may depend only on the preceding changes in the total order, so that every region reaches the same result.
 """
 
 import errno
@@ -32,7 +34,11 @@ from dwd.namespace.state import State
 
 
 def settle_conflict(state: State, op: SettleConflict) -> Done:
-    """Both files are to stay. Raises NamespaceRefusal(ENOENT): there is no such conflict, or not any more."""
+    """Mark a conflict as resolved, keeping both files.
+
+    Raises:
+        NamespaceRefusal: ENOENT if the conflict does not exist or is already resolved.
+    """
     known = merge_rows.find_conflict(state, op.number)
     if known is None or known.is_settled:
         raise NamespaceRefusal(errno.ENOENT)
@@ -41,10 +47,10 @@ def settle_conflict(state: State, op: SettleConflict) -> Done:
 
 
 class Turn(Writing):
-    """One change in its turn."""
+    """The application of one change at its position in the total order."""
 
     def as_it_is(self) -> Done:
-        """It was made upon this state. Raises NamespaceRefusal, and then nothing changed."""
+        """Apply a change that was made against the current state. A NamespaceRefusal leaves the state unchanged."""
         operation = self._change.operation
         done = self._do(operation)
         if isinstance(operation, Rename) and not operation.exchange and self._change.meant[1]:
@@ -52,7 +58,7 @@ class Turn(Writing):
         return done
 
     def resolve(self) -> None:
-        """It may have been made upon another state; a part that means nothing here is left out."""
+        """Apply a change that may have been made against another state, skipping any part that no longer applies."""
         try:
             self._resolve(self._change.operation)
         except NamespaceRefusal:

@@ -1,4 +1,4 @@
-"""Contents that two regions wrote without knowing of each other: each is kept whole, and none is mixed with another."""
+"""Resolution of concurrent writes to a file. Each version is kept intact and never mixed with another."""
 
 from collections.abc import Iterable
 from itertools import takewhile
@@ -23,7 +23,7 @@ from dwd.namespace.resolving_names import Naming
 
 
 class Writing(Naming):
-    """What a file had when its region wrote to it is there again before the write is applied."""
+    """Content conflict resolution: a file is restored to what the writer saw before its write is applied."""
 
     def _store(self, op: StoreData) -> None:
         for at, file in enumerate(op.files):
@@ -35,7 +35,7 @@ class Writing(Naming):
             self._note(op, self._lay_again(op, self._change.pieces))
 
     def _lay_again(self, op: StoreData, pieces: Iterable[files.Pieces]) -> Done:
-        """Bytes that were taken out of their files for a while."""
+        """Write data back into files after a rollback removed it."""
         state, laid = self._state, []
         edit = files.ExtentEdit(state)
         for file, its in zip(op.files, pieces, strict=True):
@@ -54,9 +54,9 @@ class Writing(Naming):
         self._do(replace(op, number=number))
 
     def _as_its_region_had_it(self, number: InodeNumber, at: int) -> None:
-        """What others wrote to a file without this region's knowing goes to a file beside it.
+        """Restore a file to what this change's region saw, moving concurrent writes to a conflict copy.
 
-        The last write that the region had says what stood there when it wrote.
+        The last write that the region had seen determines the restored content.
         """
         state = self._state
         if is_kept(number) and state.find_inode(number) is None:
@@ -65,7 +65,7 @@ class Writing(Naming):
         if not inode.is_regular:
             return
         if not inode.links:
-            had_name = any(self._change.meant[at : at + 1])  # a removal that it saw may have come to nothing there
+            had_name = any(self._change.meant[at : at + 1])  # a removal that it saw may have had no effect there
             if not (had_name or self._unseen(number, Touch.REMOVED)):
                 return
             self._attach(inode, *self._last_place(inode))
@@ -82,7 +82,7 @@ class Writing(Naming):
         self.touches[number] = replace(self.touches[number], place=at, beside=kept)
 
     def _keep_beside(self, inode: Inode, number: InodeNumber) -> InodeNumber:
-        """Make a file with the content of another as it is; 0: there is nothing to keep, or it is not wanted."""
+        """Create a conflict copy of a file and return its number, or 0 if the file is empty or copies are disabled."""
         if not inode.size:
             return NOBODY
         if not self._keeps_losers(inode):
@@ -93,7 +93,7 @@ class Writing(Naming):
         return number
 
     def _make_beside(self, inode: Inode, like: Inode, number: InodeNumber) -> None:
-        """Make a file beside another."""
+        """Create the inode and directory entry of a conflict copy next to `inode`."""
         state = self._state
         names = merge_rows.names(state, inode)
         parent, wanted = names[0][:2] if names else self._last_place(inode)
@@ -110,12 +110,12 @@ class Writing(Naming):
         self._conflict(ConflictKind.CONTENT, number, maker(number), inode.number)
 
     def _make_again(self, number: InodeNumber, at: int) -> None:
-        """Somebody wrote to a file that was kept there, and that need not be kept here: for that it is made."""
+        """Create a conflict copy that the writer's region had and this region lacks, so that it can be written."""
         beside = self._state.inode(self._change.meant[at])
         self._make_beside(beside, replace(beside, size=0, allocated=0), number)
 
     def _share(self, source: InodeNumber, number: InodeNumber) -> None:
-        """Both files name the same bytes of segments, until these are packed anew."""
+        """Make a conflict copy refer to the same segment data as its source, until that data is compacted."""
         state = self._state
         edit = files.ExtentEdit(state)
         placed: dict[SegmentId, list[Placed]] = {}
@@ -129,11 +129,11 @@ class Writing(Naming):
             state.put_contents(segment, (*known, *(one for one in more if one not in known)))
 
     def _discard(self, number: InodeNumber) -> None:
-        """What a file was kept for is the file itself again; unless somebody has done something to it meanwhile."""
+        """Delete a conflict copy whose content is returning to the original, unless the copy has been touched since."""
         state = self._state
         if not number:
             return
-        self._touch(number, Touch.OTHER)  # also if it stays: what is behind this change must not decide that
+        self._touch(number, Touch.OTHER)  # even if it is kept: later changes must not affect this decision
         if len(touches(state, number)) != 1:
             return
         inode = state.find_inode(number)
@@ -152,7 +152,7 @@ class Writing(Naming):
         state.volume.inodes -= 1
 
     def _take_back(self, number: InodeNumber, stamps: Iterable[Stamp]) -> None:
-        """Undo what these wrote to one file, the last first; the changes themselves stay as they are."""
+        """Undo these changes' writes to one file, newest first, leaving the change records in place."""
         state = self._state
         edit = files.ExtentEdit(state)
         start, end = keys.rows_of(b"E", number)
@@ -168,7 +168,8 @@ class Writing(Naming):
                 elif key == keys.inode(number) and old is not None:
                     before = records.INODE.decode(old)
                 elif key == keys.inode(number) and merge_rows.is_by_name(state):
-                    # The file was made for that write. Older versions leave its size, and all nodes must do alike.
+                    # The file was created for that write. Older versions keep its size, and all nodes must behave
+                    # alike.
                     before = replace(state.inode(number), size=0, allocated=0)
             edit.taken_back()
         edit.finish()

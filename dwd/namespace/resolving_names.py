@@ -1,4 +1,4 @@
-"""Names where two regions have given, moved or removed them without knowing of each other."""
+"""Resolution of directory entries that two regions created, moved or removed concurrently."""
 
 import errno
 import stat
@@ -24,10 +24,10 @@ from dwd.namespace.merge_rows import Touch, touches
 
 
 class Naming(Effects):
-    """Nothing goes from where its region could not know that somebody else put it."""
+    """Name conflict resolution: a change never removes anything that its region had not seen."""
 
     def _living(self, number: InodeNumber) -> InodeNumber:
-        """The directory that a number means. One that was removed is there again: its remover knew nothing of this."""
+        """Return the live directory for a number, restoring it and its ancestors if they were concurrently removed."""
         state = self._state
         removed: dict[InodeNumber, tuple[Inode, bytes]] = {}
         directory = state.inode(merge_rows.directory_of(state, number))
@@ -43,7 +43,7 @@ class Naming(Effects):
         return living
 
     def _revive(self, directory: Inode, parent: InodeNumber, name: bytes) -> InodeNumber:
-        """It has its name again, or is one with the directory that has it now."""
+        """Relink a removed directory, or merge it into the directory that now has its name."""
         state, number = self._state, directory.number
         there = state.find_entry(parent, name)
         if there is not None and stat.S_ISDIR(there.kind):
@@ -54,7 +54,7 @@ class Naming(Effects):
         return number
 
     def _last_place(self, inode: Inode) -> Place:
-        """Where something was that has no name any more."""
+        """Return the directory and name that an unlinked inode last had."""
         parent, name = self._removed_from(inode)
         return self._living(parent), name
 
@@ -65,7 +65,7 @@ class Naming(Effects):
         raise NamespaceRefusal(errno.ENOENT)
 
     def _attach(self, inode: Inode, parent: InodeNumber, wanted: bytes) -> None:
-        """Give something that is there one name more, or one again."""
+        """Add a link to an existing inode, which may be an orphan."""
         state = self._state
         name = self._room(parent, wanted, inode.number, is_directory=inode.is_directory)
         if not inode.links:
@@ -80,9 +80,10 @@ class Naming(Effects):
         self._beside(inode.number, parent, name, wanted)
 
     def _room(self, parent: InodeNumber, name: bytes, number: InodeNumber, *, is_directory: bool) -> bytes:
-        """The name that something has when it comes to `name`.
+        """Make `name` available to an inode if possible, and return the name that the inode gets.
 
-        A directory that stands there stays; else the last who came has the name, and what stood there stands beside.
+        An existing directory keeps the name. Otherwise the later change wins it, and the existing file is renamed to a
+        conflict name.
         """
         there = self._state.find_entry(parent, name)
         if there is None:
@@ -99,14 +100,14 @@ class Naming(Effects):
         return next(one for one in offered if self._state.find_entry(parent, one) is None)
 
     def _beside(self, number: InodeNumber, parent: InodeNumber, name: bytes, wanted: bytes) -> None:
-        """It has come, and may have another name than it wanted."""
+        """Record a name conflict if an inode did not get its intended name."""
         if name != wanted:
             merge_rows.put_name(self._state, number, parent, name, wanted)
             there = self._state.entry(parent, wanted)
             self._conflict(ConflictKind.NAME, number, maker(number), there.number)
 
     def _displace(self, parent: InodeNumber, name: bytes, winner: InodeNumber) -> None:
-        """Make a name free of a file that the region of this change did not know there."""
+        """Free a name that is held by a file that this change's region had not seen there."""
         state = self._state
         there = state.inode(state.entry(parent, name).number)
         if not self._keeps_losers(there):
@@ -121,7 +122,7 @@ class Naming(Effects):
         self._conflict(ConflictKind.NAME, there.number, maker(there.number), winner)
 
     def _where(self, parent: InodeNumber, name: bytes, number: InodeNumber) -> Place | None:
-        """Where the name is now that led to this inode; None: it leads there no more."""
+        """Return the current location of the entry that linked `name` to this inode, or None if it is gone."""
         there = self._state.find_entry(parent, name)
         if there is not None and there.number == number:
             return parent, name
@@ -154,7 +155,7 @@ class Naming(Effects):
             self._remove_at(place, self._state.inode(number))
 
     def _remove_at(self, place: Place, inode: Inode) -> None:
-        """Unless it has something in it that the region of this change did not know."""
+        """Remove an entry, unless its inode has changes that this change's region had not seen."""
         if self._has_news(inode):
             if inode.is_regular:
                 self._conflict(ConflictKind.REMOVAL, inode.number, maker(inode.number), NOBODY)
@@ -165,8 +166,8 @@ class Naming(Effects):
         if inode.is_directory:
             numbers = (inode.number, keys.share_of(inode.number))
             return inode.size > 0 or any(self._unseen(number, Touch.FILLED) for number in numbers)
-        news = Touch.CONTENT | Touch.UNNAMED  # another name that it had is gone: this was not meant to be the last
-        had_others = self._change.meant.count(inode.number) > 1  # two of its names may have become one
+        news = Touch.CONTENT | Touch.UNNAMED  # if another link is gone, this one was not meant to be the last
+        had_others = self._change.meant.count(inode.number) > 1  # two of its links may have been merged
         if inode.links > 1 or not (had_others or self._unseen(inode.number, news)):
             return False
         if not self._keeps_losers(inode):
@@ -199,7 +200,7 @@ class Naming(Effects):
         self._beside(number, target, name, op.new_name)
 
     def _replace(self, victim: InodeNumber, parent: InodeNumber, name: bytes) -> None:
-        """Remove what the region of this change saw under the name that it gives to another."""
+        """Remove the inode that this change's region saw at the target of a rename."""
         place = self._where(parent, name, victim) if victim else None
         if place is not None:
             inode = self._state.inode(victim)
@@ -207,6 +208,6 @@ class Naming(Effects):
                 self._do((RemoveDirectory if inode.is_directory else Unlink)(*place))
 
     def _only_place(self, inode: Inode) -> Place | None:
-        """Where something is that another region has moved meanwhile; a file of several names gets one more."""
+        """Return the only link of a concurrently moved inode, or None, in which case the caller adds a link."""
         places = [(parent, name) for parent, name, _ in merge_rows.names(self._state, inode)]
         return places[0] if len(places) == 1 else None

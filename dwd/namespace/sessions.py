@@ -1,8 +1,8 @@
-"""Sessions of mounts: a request that is retried after a lost reply is answered from what it came to the first time.
+"""Mount sessions, which let a retried request receive its original outcome.
 
-The outcomes of a session are kept until it says that it has them (`answered`), so a retry is
-exactly-once over connections, crashes and changes of leader. A session that runs too far ahead of what it says it
-has is refused: what is kept of it is bounded.
+A session's outcomes are kept until it reports that it has received them (`answered`), so requests execute exactly once
+across reconnections, crashes and leader changes. A session that runs too far ahead of that watermark is refused, which
+bounds the state kept for it.
 """
 
 import errno
@@ -22,25 +22,26 @@ from dwd.namespace.outcomes import Done, Outcome, Refused, pack_outcome, unpack_
 from dwd.namespace.records import SessionRecord
 from dwd.namespace.state import State
 
-_LAST: Final = RequestNumber((1 << 63) - 1)  # no request has a number so high
-_STEP_MAX: Final = 64  # a watermark that rises by no more names the rows that go; finding them costs a range
+_LAST: Final = RequestNumber((1 << 63) - 1)  # higher than any request number
+_STEP_MAX: Final = 64  # up to this watermark step, keys are computed instead of found by a range scan
 
-# The label of a daemon's own session says which commands it knows; at first it was "daemon".
+# The label of a daemon's own session identifies the commands that it supports. The first label was "daemon". Labels are
+# stored in rows and must not change.
 DAEMON_LABEL: Final = "daemon 10"
-WITH_TURNS: Final = (DAEMON_LABEL,)  # and PutOffCopy
-WITH_CUTS: Final = ("daemon 9", *WITH_TURNS)  # and CopyAnew
-WITH_MIXTURES: Final = ("daemon 8", *WITH_CUTS)  # and RegionRecord.passed
+WITH_TURNS: Final = (DAEMON_LABEL,)  # also PutOffCopy
+WITH_CUTS: Final = ("daemon 9", *WITH_TURNS)  # also CopyAnew
+WITH_MIXTURES: Final = ("daemon 8", *WITH_CUTS)  # also RegionRecord.passed
 WITH_AWAITED_SYNCS: Final = ("daemon 7", *WITH_MIXTURES)
 WITH_COVERING: Final = ("daemon 6", *WITH_AWAITED_SYNCS)
 WITH_MISSING_BYTES: Final = ("daemon 5", *WITH_COVERING)
 WITH_MERGING_BY_NAME: Final = ("daemon 4", *WITH_MISSING_BYTES)
 WITH_SETTLING: Final = ("daemon 3", *WITH_MERGING_BY_NAME)
-WITH_LEASES: Final = ("daemon 2", *WITH_SETTLING)  # and GiveWay
-FORGET_LEAST = 32  # outcomes dropped at once
+WITH_LEASES: Final = ("daemon 2", *WITH_SETTLING)  # also GiveWay
+FORGET_LEAST = 32  # minimum number of outcomes dropped at once
 
 
 def find_session(state: State, session: SessionId) -> SessionRecord | None:
-    """The record of a session, or None."""
+    """Return the record of a session, or None."""
     record = state.known_sessions.get(session)
     if record is None and (raw := state.store.get(keys.session(session))) is not None:
         record = state.known_sessions[session] = records.SESSION.decode(raw)
@@ -48,9 +49,9 @@ def find_session(state: State, session: SessionId) -> SessionRecord | None:
 
 
 def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
-    """Whether all have one of these labels, and so know a command at which an older one would stop.
+    """Return whether all nodes have one of these labels, and so support a command that would stop an older node.
 
-    A node that has never been started may be of any version. Sessions on no node are of mounts in other regions.
+    A node that has never started may be of any version. Sessions without a node belong to mounts in other regions.
     """
     labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon and one.node}
     nodes = [one.id for one in state.nodes() if one.standing is not NodeStanding.REMOVED]
@@ -59,14 +60,17 @@ def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
 
 
 def all_apply_as(state: State, knowing: tuple[str, ...]) -> bool:
-    """The same for apply(), where every node must come to one answer: an older one says no to a label that is newer."""
+    """Return all_nodes_are() in a form that is safe inside apply(), where every node must get the same answer.
+
+    An older node does not recognize a newer label, so all nodes must also have the same label.
+    """
     labels = {one.label for _, one in state.sessions() if one.daemon and one.node}
     is_alone = sum(one.standing is not NodeStanding.REMOVED for one in state.nodes()) <= 1
     return all_nodes_are(state, knowing) and (is_alone or len(labels) == 1)
 
 
 def open_session(state: State, op: OpenSession) -> Done:
-    """Begin a session; opened again it goes on, on the node that says so."""
+    """Open a session. Reopening an existing session moves it to the given node."""
     known = find_session(state, op.session)
     if known is None:
         record = SessionRecord(state.index, op.label, state.time, RequestNumber(1), op.node, op.daemon)
@@ -80,7 +84,7 @@ def open_session(state: State, op: OpenSession) -> Done:
 
 
 def close_session(state: State, op: CloseSession) -> Done:
-    """End a session and its leases, and forget its outcomes."""
+    """Close a session, ending its leases and dropping its outcomes."""
     leases.end_those_of(state, op.session)
     rows = _kept(state, op.session, RequestNumber(0), _LAST)
     for key in (*rows, keys.session(op.session)):
@@ -91,7 +95,7 @@ def close_session(state: State, op: CloseSession) -> Done:
 
 
 def take_numbers(state: State, op: TakeNumbers) -> Done:
-    """Lend inode numbers to the session that asks: nobody else is ever given them."""
+    """Reserve inode numbers for the requesting session. They are never given to another."""
     record = find_session(state, state.session)
     if record is None:
         raise NamespaceRefusal(errno.ESTALE)
@@ -104,7 +108,7 @@ def take_numbers(state: State, op: TakeNumbers) -> Done:
 
 
 def use_number(state: State, number: InodeNumber) -> None:
-    """The session makes something under a number that it was lent; one that it was not, or has used, is refused."""
+    """Consume an inode number reserved for the current session. Refuse one that is unreserved or already used."""
     if leases.use_number(state, number):
         return
     record = find_session(state, state.session)
@@ -119,16 +123,16 @@ def _kept(state: State, session: SessionId, first: RequestNumber, end: RequestNu
 
 
 def _outcomes(state: State, session: SessionId, first: RequestNumber, end: RequestNumber) -> list[bytes]:
-    """Keys that cover every outcome kept of the requests first <= number < end."""
+    """Return keys that cover every stored outcome of the requests in [first, end)."""
     if end - first > _STEP_MAX:
         return _kept(state, session, first, end)
     return keys.outcomes(session, first, end)
 
 
 def find_outcome(state: State, session: SessionId, request: RequestNumber) -> Outcome | None:
-    """What a request came to, if it was done before and is not forgotten.
+    """Return the stored outcome of a request, or None.
 
-    Almost every request is newer than all that were kept, and then the store is not asked.
+    Almost every request is newer than all stored outcomes, in which case the store is not read.
     """
     if request > _newest(state, session):
         return None
@@ -137,7 +141,7 @@ def find_outcome(state: State, session: SessionId, request: RequestNumber) -> Ou
 
 
 def forget_undone(state: State, realm: RealmId, since: LogIndex) -> None:
-    """What was done in a realm behind this index is undone: whoever asks for it again is to have it done again."""
+    """Drop the outcomes of changes to a realm after `since`, which were undone, so that retries execute again."""
     for key, raw in list(state.store.range(*keys.table(b"Q"))):
         outcome = unpack_outcome(raw)
         if isinstance(outcome, Done) and any(one.realm == realm and one.changed > since for one in outcome.inodes):
@@ -145,7 +149,7 @@ def forget_undone(state: State, realm: RealmId, since: LogIndex) -> None:
 
 
 def _newest(state: State, session: SessionId) -> RequestNumber:
-    """The greatest request of which an outcome is kept; 0 if there is none."""
+    """Return the highest request number with a stored outcome, or 0 if there is none."""
     known = state.newest_requests.get(session)
     if known is None:
         row = state.store.last(keys.outcome(session, RequestNumber(0)), keys.outcome(session, _LAST))
@@ -155,7 +159,7 @@ def _newest(state: State, session: SessionId) -> RequestNumber:
 
 
 def recall(state: State, command: Command) -> Outcome | None:
-    """What this request came to before, or None if it is new; a session that is closed or too far ahead is refused."""
+    """Return a request's earlier outcome, or None if it is new. Refuse a session that is closed or too far ahead."""
     kept = find_outcome(state, command.session, command.request)
     if kept is not None:
         return kept
@@ -168,7 +172,7 @@ def recall(state: State, command: Command) -> Outcome | None:
 
 
 def remember(state: State, command: Command, outcome: Outcome) -> None:
-    """Keep the outcome, and drop those that the session has: some at a time, for it is work at every command."""
+    """Store an outcome, and drop those that the session has received, in batches to save work per command."""
     record = find_session(state, command.session)
     if record is None:
         return

@@ -1,7 +1,7 @@
-"""What is different where there are regions: a change of a user is taken at home only, and is written to the outbox.
+"""Geo-replicated command dispatch: user changes are accepted on the primary and added to the outbox.
 
-Rules: a command that other regions are to apply, and its row in the outbox, are one step. What a region does for itself
-(bricks, protection, read levels, compaction, reaping) is not shipped.
+A replicated command and its outbox row are written in one step. Region-local operations (bricks, protection, read
+levels, compaction, reaping) are not shipped.
 """
 
 import errno
@@ -38,7 +38,7 @@ CHANGES: Final = frozenset(
 
 
 def perform(state: State, operation: Operation, dispatch: Dispatch) -> Done:
-    """Apply a command of this region's log, in a volume that has regions."""
+    """Apply a command from the local log in a geo-replicated volume."""
     state.volume.clock = max(state.volume.clock, state.logged)
     if type(operation) not in CHANGES:
         return dispatch(state, operation)
@@ -62,7 +62,7 @@ def perform(state: State, operation: Operation, dispatch: Dispatch) -> Done:
 
 
 def _store(state: State, op: StoreData, dispatch: Dispatch) -> Done:
-    """Bytes of several files come together. Those whose home is elsewhere are passed over; the value counts them."""
+    """Apply a multi-file write, skipping files that cannot be changed locally. The value is the number skipped."""
     taken = tuple(file for file in op.files if realms.may_change(state, StoreData(None, (file,))) is None)
     if op.files and not taken:
         raise NamespaceRefusal(errno.EROFS)

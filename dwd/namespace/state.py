@@ -1,6 +1,6 @@
-"""Typed access to the store, for queries and for commands in the making.
+"""Typed access to the store, for queries and for commands being applied.
 
-Every record that is put carries the index of the command that puts it (D3).
+Every stored record carries the log index of the command that wrote it.
 """
 
 import errno
@@ -44,27 +44,27 @@ from dwd.namespace.undo import Undo
 
 
 class State:
-    """The namespace: what queries read, and what apply() changes."""
+    """The namespace state that queries read and apply() changes."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self.index = LogIndex(0)  # of the command in hand
-        self.time = 0  # of the command in hand: what it stamps files with
-        self.logged = 0  # when it was logged: this goes back only after a clock was far off, and never among regions
-        self.session = SessionId(b"")  # that asked for it
-        self.origin = NO_REGION  # that shipped it; none: it is ours
-        self.writes = 0  # rises with every change: a refusal must leave it alone
-        self.weak_segments = 0  # rises when one comes with less than it is meant to have; no command reads it
-        self.policies_set = 0  # rises with each; no command reads it
-        self.newest_requests: dict[SessionId, RequestNumber] = {}  # derived from table Q, as far as it was asked for
-        self.known_sessions: dict[SessionId, SessionRecord] = {}  # derived from table M, likewise
-        self._converting: set[InodeNumber] | None = None  # derived from table J
-        self._bare: dict[InodeNumber, int] = {}  # derived: in front of which offset no extent of an orphan is left
-        self.known_realms: dict[RealmId, RealmRecord] | None = None  # derived from table H: see region_rows.py
-        self.known_regions: dict[RegionId, RegionRecord] | None = None  # derived from table R, likewise
-        self.known_leases: LeaseTable | None = None  # derived from table s: see leases.py
-        self.undo: Undo | None = None  # what the command in hand changes, while it may be taken back: merging.py
-        self._entry_key = lru_cache(1)(keys.named)  # a name is looked for, and then it is put or removed
+        self.index = LogIndex(0)  # of the current command
+        self.time = 0  # of the current command, used for file timestamps
+        self.logged = 0  # its log time; decreases only after a large clock error, and never with regions
+        self.session = SessionId(b"")  # the session that requested it
+        self.origin = NO_REGION  # the region that shipped it; NO_REGION: local
+        self.writes = 0  # incremented by every write; a refusal must leave it unchanged
+        self.weak_segments = 0  # counts segments stored below their intended protection; no command reads it
+        self.policies_set = 0  # counts policy updates; no command reads it
+        self.newest_requests: dict[SessionId, RequestNumber] = {}  # lazy cache of table Q
+        self.known_sessions: dict[SessionId, SessionRecord] = {}  # lazy cache of table M
+        self._converting: set[InodeNumber] | None = None  # cache of table J
+        self._bare: dict[InodeNumber, int] = {}  # cache: offset below which an orphan has no extents left
+        self.known_realms: dict[RealmId, RealmRecord] | None = None  # cache of table H (dwd.namespace.region_rows)
+        self.known_regions: dict[RegionId, RegionRecord] | None = None  # cache of table R
+        self.known_leases: LeaseTable | None = None  # cache of table s (dwd.namespace.leases)
+        self.undo: Undo | None = None  # undo log of the current command, if it may be rolled back
+        self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
         self.volume = self._read_volume()
 
     def _read_volume(self) -> VolumeRecord:
@@ -72,7 +72,7 @@ class State:
         return records.VOLUME.decode(raw) if raw is not None else VolumeRecord(*[0] * 8)  # type: ignore[arg-type]
 
     def reload(self) -> None:
-        """Another state has taken the place of the one in the store: forget what was derived from that."""
+        """Drop all caches after the contents of the store have been replaced."""
         self.newest_requests.clear()
         self.known_sessions.clear()
         self._converting = None
@@ -82,20 +82,20 @@ class State:
 
     @property
     def exists(self) -> bool:
-        """Whether the volume has been made."""
+        """Whether the volume has been created."""
         return self.volume.next_number > 0
 
     def begin(self, index: LogIndex, logged: int, stamp: int, session: SessionId) -> None:
-        """Take a command in hand."""
+        """Set the context for the next command."""
         self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
 
     def put_volume(self) -> None:
-        """Keep the counters."""
+        """Store the volume record."""
         self.volume.changed = self.index
         self.put(keys.VOLUME, records.VOLUME.encode(self.volume))
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Keep a row."""
+        """Store a row."""
         self.writes += 1
         if self.undo is not None:
             self.undo.note(self.store, key)
@@ -111,19 +111,19 @@ class State:
     # Inodes
 
     def find_inode(self, number: InodeNumber) -> Inode | None:
-        """The inode, named or orphaned, or None."""
+        """Return an inode, linked or orphaned, or None."""
         raw = self.store.get(keys.inode(number))
         return None if raw is None else records.INODE.decode(raw)
 
     def inode(self, number: InodeNumber) -> Inode:
-        """The inode. Raises NamespaceRefusal(ENOENT)."""
+        """Return an inode. Raises NamespaceRefusal(ENOENT) if it does not exist."""
         found = self.find_inode(number)
         if found is None:
             raise NamespaceRefusal(errno.ENOENT)
         return found
 
     def directory(self, number: InodeNumber) -> Inode:
-        """A directory that has a name. Raises NamespaceRefusal."""
+        """Return a linked directory. Raises NamespaceRefusal (ENOENT or ENOTDIR) otherwise."""
         found = self.inode(number)
         if not found.is_directory:
             raise NamespaceRefusal(errno.ENOTDIR)
@@ -132,32 +132,32 @@ class State:
         return found
 
     def put_inode(self, inode: Inode) -> Inode:
-        """Keep a new inode."""
+        """Store an inode as given and return it."""
         self.put(keys.inode(inode.number), records.INODE.encode(inode))
         return inode
 
     def change(self, inode: Inode, **fields: object) -> Inode:
-        """Keep an inode with other values in some fields."""
+        """Store an inode with some fields replaced and return it."""
         return self.put_inode(replace(inode, changed=self.index, **fields))
 
     # Entries
 
     def find_entry(self, parent: InodeNumber, name: bytes) -> EntryRecord | None:
-        """Where a name leads, or None."""
+        """Return a directory entry, or None."""
         if self.undo is not None:
             self.undo.names.add((parent, name))
         raw = self.store.get(self._entry_key(parent, name, self.volume.seed))
         return None if raw is None else records.ENTRY.decode(raw)
 
     def entry(self, parent: InodeNumber, name: bytes) -> EntryRecord:
-        """Where a name leads. Raises NamespaceRefusal(ENOENT)."""
+        """Return a directory entry. Raises NamespaceRefusal(ENOENT) if it does not exist."""
         found = self.find_entry(parent, name)
         if found is None:
             raise NamespaceRefusal(errno.ENOENT)
         return found
 
     def put_entry(self, parent: InodeNumber, name: bytes, inode: Inode) -> None:
-        """Let a name lead to an inode."""
+        """Store a directory entry that refers to `inode`."""
         record = EntryRecord(self.index, inode.number, inode.kind)
         if self.undo is not None:
             self._forget_name(parent, name)
@@ -165,7 +165,7 @@ class State:
         self.put(self._entry_key(parent, name, self.volume.seed), records.ENTRY.encode(record))
 
     def delete_entry(self, parent: InodeNumber, name: bytes) -> None:
-        """Remove a name."""
+        """Remove a directory entry."""
         if self.undo is not None:
             self._forget_name(parent, name)
         self.delete(self._entry_key(parent, name, self.volume.seed))
@@ -178,28 +178,28 @@ class State:
     # Extended attributes
 
     def find_xattr(self, number: InodeNumber, name: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value of an extended attribute, or None."""
         raw = self.store.get(keys.xattr(number, name))
         return None if raw is None else records.XATTR.decode(raw).value
 
     def put_xattr(self, number: InodeNumber, name: bytes, value: bytes) -> None:
-        """Keep a value."""
+        """Store an extended attribute."""
         self.put(keys.xattr(number, name), records.XATTR.encode(XattrRecord(self.index, value)))
 
     # Extents and segments
 
     def extents(self, number: InodeNumber, start: int, end: int, limit: int = 0) -> Iterator[tuple[int, Extent]]:
-        """Extents that begin in [start, end), with their offsets."""
+        """Yield (offset, extent) for the extents that begin in [start, end)."""
         for key, raw in self.store.range(keys.extent(number, start), keys.extent(number, end), limit):
             yield keys.extent_offset(key), records.EXTENT.decode(raw)
 
     def last_extent(self, number: InodeNumber) -> tuple[int, Extent] | None:
-        """The extent that a file ends with."""
+        """Return a file's last extent with its offset, or None."""
         return self._last_extent(keys.extent(number, 0), keys.extent(number, 1 << 63))
 
     def extent_at(self, number: InodeNumber, offset: int) -> tuple[int, Extent] | None:
-        """The extent that begins last at or before `offset`, if it can reach there: none is longer than a segment."""
-        exact = self.find_extent(number, offset)  # much quicker, and what is written again mostly has the same places
+        """Return the last extent that begins at or before `offset`, searching back at most one segment length."""
+        exact = self.find_extent(number, offset)  # much faster, and rewrites usually use the same offsets
         if exact is not None:
             return offset, exact
         first = max(0, offset - SEGMENT_BYTES_MAX + 1)
@@ -210,11 +210,11 @@ class State:
         return None if row is None else (keys.extent_offset(row[0]), records.EXTENT.decode(row[1]))
 
     def is_reaped_in_part(self, number: InodeNumber) -> bool:
-        """Whether an orphan is on its way out, as far as is known here: it may be on others."""
+        """Return whether this node knows that an orphan is partly reaped. Other nodes may know of others."""
         return number in self._bare
 
     def extents_to_reap(self, number: InodeNumber, count: int) -> list[tuple[int, Extent]]:
-        """The next extents of an orphan; the caller removes them all. What was removed before is not looked through."""
+        """Return the next extents of an orphan, skipping the part already reaped. The caller must remove them all."""
         rows = list(self.extents(number, self._bare.get(number, 0), FILE_BYTES_MAX, count))
         if len(rows) == count:
             self._bare[number] = rows[-1][0] + 1
@@ -223,43 +223,43 @@ class State:
         return rows
 
     def find_extent(self, number: InodeNumber, offset: int) -> Extent | None:
-        """The extent that begins at `offset`, or None."""
+        """Return the extent that begins at `offset`, or None."""
         raw = self.store.get(keys.extent(number, offset))
         return None if raw is None else records.EXTENT.decode(raw)
 
     def put_extent(self, number: InodeNumber, offset: int, extent: Extent) -> None:
-        """Keep an extent."""
+        """Store an extent."""
         if self._bare:
             self._bare.pop(number, None)
         self.put(keys.extent(number, offset), records.EXTENT.encode(replace(extent, changed=self.index)))
 
     def segments_end(self) -> SegmentId:
-        """Behind the last segment that there is. Each node has ids of its own, so a later one may lie before."""
+        """Return the highest segment id in use plus one. Each node has its own ids, so a newer one may be lower."""
         row = self.store.last(*keys.table(b"S"))
         return SegmentId(1 if row is None else records.SEGMENT.decode(row[1]).id + 1)
 
     def find_segment(self, number: SegmentId) -> Segment | None:
-        """The record of a segment that extents point into, or None."""
+        """Return the record of a segment that is in use, or None."""
         raw = self.store.get(keys.segment(number))
         return None if raw is None else records.SEGMENT.decode(raw)
 
     def names_segment(self, number: SegmentId) -> bool:
-        """Whether a record names it, in use or garbage."""
+        """Return whether a segment has a record, either in use or as garbage."""
         get = self.store.get
         return get(keys.segment(number)) is not None or get(keys.garbage(number)) is not None
 
     def segments(self, letter: bytes) -> Iterator[Segment]:
-        """All of table S (in use) or G (garbage)."""
+        """Yield all segments of table S (in use) or G (garbage)."""
         for _, raw in self.store.range(*keys.table(letter)):
             yield records.SEGMENT.decode(raw)
 
     @property
     def has_garbage(self) -> bool:
-        """Whether there are segments that nothing points into, and whose shards are still to be removed."""
+        """Whether any unreferenced segment still has shards to be removed."""
         return any(self.store.range(*keys.table(b"G"), 1))
 
     def put_segment(self, segment: Segment) -> None:
-        """Keep a segment, among the garbage if nothing points into it."""
+        """Store a segment record, moving it to the garbage table if it has no live data."""
         invariant(segment.live >= 0, "N3", segment)
         kept = records.SEGMENT.encode(replace(segment, changed=self.index))
         self.put((keys.segment if segment.live else keys.garbage)(segment.id), kept)
@@ -268,26 +268,26 @@ class State:
             self.delete(keys.contents(segment.id))
 
     def put_contents(self, number: SegmentId, placed: tuple[Placed, ...]) -> None:
-        """Keep what was packed into a segment."""
+        """Store the file ranges packed into a segment."""
         self.put(keys.contents(number), records.CONTENTS.encode(ContentsRecord(self.index, placed)))
 
     def contents(self, number: SegmentId) -> tuple[Placed, ...]:
-        """What was packed into a segment that is in use."""
+        """Return the file ranges packed into a segment that is in use."""
         raw = self.store.get(keys.contents(number))
         return () if raw is None else records.CONTENTS.decode(raw).placed
 
     def named_at(self, number: SegmentId) -> LogIndex:
-        """When the last bytes of a segment that is in use were laid into a file."""
+        """Return the log index at which data of a segment in use was last added to a file."""
         raw = self.store.get(keys.contents(number))
         return self.volume.changed if raw is None else records.CONTENTS.decode(raw).changed
 
     def inline_bytes(self, number: InodeNumber) -> int:
-        """How many bytes of a file are inline."""
+        """Return the number of inline bytes in a file."""
         raw = self.store.get(keys.inline(number))
         return 0 if raw is None else records.INLINE.decode(raw).bytes
 
     def put_inline_bytes(self, number: InodeNumber, count: int) -> None:
-        """Keep that number; a file without has no row."""
+        """Store a file's inline byte count. A count of 0 removes the row."""
         if count:
             self.put(keys.inline(number), records.INLINE.encode(InlineRecord(self.index, count)))
         else:
@@ -296,61 +296,61 @@ class State:
     # Orphans
 
     def put_orphan(self, number: InodeNumber) -> None:
-        """Remember an inode that lost its last name."""
+        """Record that an inode lost its last link."""
         self.put(keys.orphan(number), records.ORPHAN.encode(OrphanRecord(self.index)))
 
     def is_orphan(self, number: InodeNumber) -> bool:
-        """Whether it lost its last name and is not reaped yet."""
+        """Return whether an inode has lost its last link and has not been reaped yet."""
         return self.store.get(keys.orphan(number)) is not None
 
     def orphans(self) -> Iterator[InodeNumber]:
-        """All of them."""
+        """Yield all orphans."""
         for key, _ in self.store.range(*keys.table(b"O")):
             yield InodeNumber(keys.number_of(key))
 
     # Policies and conversions
 
     def policy(self, number: InodeNumber) -> PolicyRecord | None:
-        """What was set on an inode itself, or None."""
+        """Return an inode's policy record, or None."""
         raw = self.store.get(keys.policy(number))
         return None if raw is None else records.POLICY.decode(raw)
 
     def policies(self) -> Iterator[tuple[InodeNumber, PolicyRecord]]:
-        """All of them."""
+        """Yield all policy records with their inodes."""
         for key, raw in self.store.range(*keys.table(b"P")):
             yield InodeNumber(keys.number_of(key)), records.POLICY.decode(raw)
 
     def put_policy(self, number: InodeNumber, record: PolicyRecord) -> None:
-        """Keep a policy."""
+        """Store a policy."""
         self.policies_set += 1
         self.put(keys.policy(number), records.POLICY.encode(record))
 
     def conversions(self) -> Iterator[ConversionRecord]:
-        """All of them."""
+        """Yield all conversions."""
         for _, raw in self.store.range(*keys.table(b"J")):
             yield records.CONVERSION.decode(raw)
 
     def conversion(self, number: InodeNumber) -> ConversionRecord | None:
-        """The conversion that has this inode at its top, or None."""
+        """Return the conversion rooted at an inode, or None."""
         if number not in self.converting:
             return None
         raw = self.store.get(keys.conversion(number))
         return None if raw is None else records.CONVERSION.decode(raw)
 
     def put_conversion(self, record: ConversionRecord) -> None:
-        """Keep a conversion."""
+        """Store a conversion."""
         self.converting.add(record.number)
         self.put(keys.conversion(record.number), records.CONVERSION.encode(record))
 
     def drop_conversion(self, number: InodeNumber) -> None:
-        """Forget a conversion, if there is one."""
+        """Delete a conversion if it exists."""
         if number in self.converting:
             self.converting.remove(number)
             self.delete(keys.conversion(number))
 
     @property
     def converting(self) -> set[InodeNumber]:
-        """The keys of table J, which are few: whether an inode is one of them is asked at every unlink."""
+        """The inodes in table J, cached because they are few and every unlink checks them."""
         if self._converting is None:
             self._converting = {record.number for record in self.conversions()}
         return self._converting
@@ -358,93 +358,93 @@ class State:
     # Bricks and the scrub
 
     def bricks(self) -> Iterator[BrickRecord]:
-        """All that ever were, in the order of their ids."""
+        """Yield all bricks in id order, including removed ones."""
         for _, raw in self.store.range(*keys.table(b"K")):
             yield records.BRICK.decode(raw)
 
     def find_brick(self, number: BrickId) -> BrickRecord | None:
-        """The record of a brick, or None."""
+        """Return the record of a brick, or None."""
         raw = self.store.get(keys.brick(number))
         return None if raw is None else records.BRICK.decode(raw)
 
     def put_brick(self, record: BrickRecord) -> None:
-        """Keep a brick."""
+        """Store a brick record."""
         self.put(keys.brick(record.id), records.BRICK.encode(record))
 
     def scrub(self) -> ScrubRecord | None:
-        """The scrub under way, or the last one; None before the first."""
+        """Return the current or most recent scrub, or None before the first."""
         raw = self.store.get(keys.SCRUB)
         return None if raw is None else records.SCRUB.decode(raw)
 
     def put_scrub(self, record: ScrubRecord) -> None:
-        """Keep how far the scrub is."""
+        """Store scrub progress."""
         self.put(keys.SCRUB, records.SCRUB.encode(record))
 
     # Nodes, tokens and epochs
 
     def nodes(self) -> Iterator[NodeRecord]:
-        """All that ever were, in the order of their ids."""
+        """Yield all nodes in id order, including removed ones."""
         for _, raw in self.store.range(*keys.table(b"N")):
             yield records.NODE.decode(raw)
 
     def find_node(self, number: NodeId) -> NodeRecord | None:
-        """The record of a node, or None."""
+        """Return the record of a node, or None."""
         raw = self.store.get(keys.node(number))
         return None if raw is None else records.NODE.decode(raw)
 
     def put_node(self, record: NodeRecord) -> None:
-        """Keep a node."""
+        """Store a node record."""
         self.put(keys.node(record.id), records.NODE.encode(record))
 
     def tokens(self) -> Iterator[tuple[bytes, TokenRecord]]:
-        """All that have not expired, and some that have."""
+        """Yield (key, record) for all stored tokens, some of which may have expired."""
         for key, raw in self.store.range(*keys.table(b"U")):
             yield key, records.TOKEN.decode(raw)
 
     def find_token(self, hashed: bytes) -> TokenRecord | None:
-        """The record of a token, or None."""
+        """Return the record of a token, or None."""
         raw = self.store.get(keys.token(hashed))
         return None if raw is None else records.TOKEN.decode(raw)
 
     def put_token(self, hashed: bytes, record: TokenRecord) -> None:
-        """Keep a token."""
+        """Store a token."""
         self.put(keys.token(hashed), records.TOKEN.encode(record))
 
     def authority(self) -> AuthorityRecord | None:
-        """How the last change of the cluster's authority stands; None: it is still the first one."""
+        """Return the state of the latest CA rotation, or None if the CA has never been rotated."""
         raw = self.store.get(keys.AUTHORITY)
         return None if raw is None else records.AUTHORITY.decode(raw)
 
     def put_authority(self, record: AuthorityRecord) -> None:
-        """Keep it."""
+        """Store the state of a CA rotation."""
         self.put(keys.AUTHORITY, records.AUTHORITY.encode(record))
 
     def epoch_row(self, epoch: Epoch) -> EpochRecord | None:
-        """The row that an epoch falls under, or None: it is of before there were several nodes."""
+        """Return the row that covers an epoch, or None if the epoch predates multi-node support."""
         row = self.store.last(keys.epoch(Epoch(0)), keys.epoch(Epoch(epoch + 1)))
         return None if row is None else records.EPOCH.decode(row[1])
 
     def put_epoch(self, epoch: Epoch, node: NodeId) -> None:
-        """Epochs from here on are a node's."""
+        """Record that the epochs from `epoch` on belong to a node."""
         self.put(keys.epoch(epoch), records.EPOCH.encode(EpochRecord(self.index, node)))
 
     def newest_epoch(self, node: NodeId) -> Epoch | None:
-        """The last epoch that a node opened, or None."""
+        """Return the latest epoch that a node opened, or None."""
         raw = self.store.get(keys.newest_epoch(node))
         return None if raw is None else records.NEWEST_EPOCH.decode(raw).epoch
 
     def put_newest_epoch(self, node: NodeId, epoch: Epoch) -> None:
-        """Keep it."""
+        """Store a node's latest epoch."""
         self.put(keys.newest_epoch(node), records.NEWEST_EPOCH.encode(NewestEpochRecord(self.index, epoch)))
 
     # Sessions
 
     def sessions(self) -> Iterator[tuple[SessionId, SessionRecord]]:
-        """All that are open: of mounts, and of daemons."""
+        """Yield all open sessions, of both mounts and daemons."""
         for key, raw in self.store.range(*keys.table(b"M")):
             yield SessionId(key[1:]), records.SESSION.decode(raw)
 
     def put_session(self, session: SessionId, record: SessionRecord) -> None:
-        """Keep a session."""
+        """Store a session record."""
         self.known_sessions[session] = record
         self.put(keys.session(session), records.SESSION.encode(record))

@@ -1,31 +1,31 @@
-"""What the namespace keeps its state in: an ordered map. Memory and disk both serve (D3)."""
+"""The storage interface of the namespace, implemented both in memory and on disk."""
 
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 
 class Store(Protocol):
-    """An ordered map of bytes to bytes: what the namespace keeps its state in (D3)."""
+    """An ordered map from bytes to bytes that holds the namespace state."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value for a key, or None."""
 
     def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The get() of each of some hundred keys that are not wanted again soon."""
+        """Return get() for each of a few hundred keys that will not be needed again soon."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a value."""
 
     def delete(self, key: bytes) -> None:
-        """Remove a key; one that is not there is no error."""
+        """Remove a key if it exists."""
 
     def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
-        """Rows with start <= key < end in key order, at most `limit` of them (0: all).
+        """Yield the rows with start <= key < end in key order, at most `limit` of them (0: all).
 
-        The store may be changed while the iterator is open; it then shows each row as it was or is.
-        It reads ahead by some hundreds of rows at most. Abandoned, it costs nothing: begin again at the
-        last key seen with a zero byte behind it.
+        The store may be modified while the iterator is open; each row then appears with either its old or its new
+        value. The iterator reads ahead by at most a few hundred rows and can be abandoned at no cost. To resume, start
+        at the last key seen with a zero byte appended.
         """
 
     def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """The row with the greatest key in [start, end), or None."""
+        """Return the row with the greatest key in [start, end), or None."""

@@ -1,4 +1,4 @@
-"""A store that takes changes, over one that is only read: what would be, if they were made. Pure."""
+"""A writable in-memory overlay on a read-only store, for evaluating changes without making them."""
 
 from collections.abc import Iterator, Sequence
 from heapq import merge
@@ -12,20 +12,20 @@ _PAGE_ROWS_MAX: Final = 512
 
 
 class LayeredStore:
-    """Implements Store. `below` must not change meanwhile."""
+    """A `Store` that keeps its writes in memory. `below` must not change while it is in use."""
 
     def __init__(self, below: Store) -> None:
         self._below = below
         self._above = MemoryStore()
         self.hidden: Final[set[bytes]] = set()  # keys that were put or deleted
-        self._hidden_upto: dict[bytes, bytes] = {}  # all rows below are, from the one key to the other
+        self._hidden_upto: dict[bytes, bytes] = {}  # first key -> last key of a run of hidden rows
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value for a key, or None."""
         return (self._above if key in self.hidden else self._below).get(key)
 
     def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The value of each, or None."""
+        """Return the value, or None, for each key."""
         return list(map(self.get, keys))
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -34,16 +34,16 @@ class LayeredStore:
         self._above.put(key, value)
 
     def delete(self, key: bytes) -> None:
-        """Remove a key; one that is not there is no error."""
+        """Remove a key if it exists."""
         self.hidden.add(key)
         self._above.delete(key)
 
     def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
-        """Rows with start <= key < end in key order, at most `limit` of them (0: all)."""
+        """Yield the rows with start <= key < end in key order, at most `limit` of them (0: all)."""
         return islice(self._walk(start, end), limit or None)
 
     def _walk(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """One of each key: it may be put while the walk is open."""
+        """Merge both layers, yielding each key once even if it is written during the iteration."""
         last = None
         for row in merge(self._showing(start, end), self._above.range(start, end)):
             if row[0] != last:
@@ -51,7 +51,10 @@ class LayeredStore:
                 yield row
 
     def _showing(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Of those below. Mostly one is wanted, and thousands may be hidden in front of it: they are passed once."""
+        """Yield the visible rows of the lower store.
+
+        Callers usually need one row, and thousands may be hidden before it, so each hidden run is scanned only once.
+        """
         page, first = 1, None
         while rows := list(self._below.range(start, end, page)):
             page = min(2 * page, _PAGE_ROWS_MAX)
@@ -68,7 +71,7 @@ class LayeredStore:
                     break
 
     def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """The row with the greatest key in [start, end), or None."""
+        """Return the row with the greatest key in [start, end), or None."""
         ours = self._above.last(start, end)
         start = start if ours is None else ours[0]
         row = self._below.last(start, end)

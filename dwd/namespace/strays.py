@@ -1,7 +1,8 @@
-"""What a realm's new home never had: changes that the old home did not ship, or shipped to others only.
+"""Divergent changes: those that a realm's new primary never received from the old one.
 
-Before a whole sync puts the new home's rows in their place, whoever drives it copies these files aside. Give this a
-state that does not change meanwhile (a snapshot).
+The old primary did not ship them, or shipped them only to other regions. The caller exports the affected files before a
+full resync replaces them with the new primary's rows. The state must not change during these queries, so pass a
+snapshot.
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,20 +20,21 @@ from dwd.namespace.state import State
 
 
 def unshipped(state: State, realm: RealmRecord) -> Iterator[tuple[LogIndex, OutboxRecord]]:
-    """Every command of ours that the new home never had, in order, as far as the outbox reaches back.
+    """Yield, in order, the local commands that the new primary never received and that are still in the outbox.
 
-    Also those of other realms: a row says where its first file was then, and that may have been set apart since.
+    Commands of other realms are included, because a row names only the realm that its first file had at the time, and
+    that file may have been split off since.
     """
     if realm.stray is not None:
         yield from outbox.shipped(state, realm.stray, 0, state.volume.outbox_bytes + 1)
 
 
 def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:
-    """Files that are here, with bytes or a target that the new home may not have.
+    """Return the local files whose data or link target the new primary may lack.
 
-    At the old home the outbox tells them exactly. Elsewhere, or when rows of it were dropped, they are all that changed
-    since we had no more than the new home: some may be as they are there. So it is beside a witness, from which the new
-    home may have writes without their bytes.
+    On the old primary, the outbox identifies them exactly. In other regions, or if outbox rows were dropped, the result
+    is every file changed since the point of divergence, some of which may be identical on the new primary. The same
+    applies if the group has a witness, from which the new primary may have received writes without their data.
     """
     if realm.stray is None:
         return set()
@@ -46,14 +48,15 @@ def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:
 
 
 def has_any(state: State, home: RegionId) -> bool:
-    """Whether we may have something of a region's realms that it has not."""
+    """Return whether this region may have divergent changes in any realm of primary `home`."""
     return any(one.home == home and one.stray is not None for one in region_rows.realms(state).values())
 
 
 def overlaid(state: State, home: RegionId, data: StoreData) -> set[InodeNumber]:
-    """Files in which this step of a whole sync lays missing bytes over some of ours, which may be the only ones.
+    """Return the files in which a resync step writes placeholders over local data that may be the only copy.
 
-    A new home may have had a write without its bytes. Any of its realms counts: it may have set the file apart since.
+    A new primary may have received a write without its data. All its realms count, because it may have split the file
+    off since.
     """
     if not has_any(state, home):
         return set()
@@ -67,7 +70,7 @@ def overlaid(state: State, home: RegionId, data: StoreData) -> set[InodeNumber]:
 
 
 def changed_since(state: State, realm: RealmRecord) -> Iterator[Inode]:
-    """All of a realm that has changed here since we had no more than its new home: directories, too."""
+    """Yield the inodes of a realm, including directories, that changed locally after the point of divergence."""
     every = (records.INODE.decode(raw) for _, raw in state.store.range(*keys.table(b"I")))
     return (inode for inode in every if _is_stray(inode, realm))
 
@@ -83,6 +86,6 @@ def _written(operation: Shippable) -> tuple[InodeNumber, ...]:
         case SetAttributes(number=number, size=size) if size is not None:
             return (number,)
         case StoreData(files=files):
-            return tuple(file.number for file in files if file.ranges or file.inline)  # else only times
+            return tuple(file.number for file in files if file.ranges or file.inline)  # skip timestamp-only updates
         case _:
             return ()

@@ -1,6 +1,6 @@
-"""Walk a whole namespace and say what is wrong with it: fsck's eyes on metadata, as a function of the state.
+"""The metadata check of fsck, which verifies the consistency of an entire namespace.
 
-Give it a state that does not change meanwhile (a snapshot). Memory grows with inodes and segments: some 100 bytes each.
+The state must not change during the check, so pass a snapshot. Memory use is about 100 bytes per inode and per segment.
 """
 
 from collections import Counter
@@ -21,7 +21,7 @@ _REPORT_EVERY = 1024  # rows
 
 @attrs.frozen
 class Defect:
-    """One thing that is wrong; the codes are public (docs/OPERATIONS.md)."""
+    """One inconsistency. The codes are public (docs/OPERATIONS.md)."""
 
     code: str
     subject: str
@@ -30,7 +30,7 @@ class Defect:
 
 @attrs.define
 class Survey:
-    """What was walked, and what was counted on the way."""
+    """The counts and defects collected by a metadata check."""
 
     inodes: int = 0
     entries: int = 0
@@ -42,18 +42,18 @@ class Survey:
     subdirectories: Counter[InodeNumber] = attrs.field(factory=Counter)
     live: Counter[SegmentId] = attrs.field(factory=Counter)
     inline: Counter[InodeNumber] = attrs.field(factory=Counter)
-    missing: Counter[InodeNumber] = attrs.field(factory=Counter)  # bytes that another region could not give
+    missing: Counter[InodeNumber] = attrs.field(factory=Counter)  # bytes that another region could not supply
     allocated: Counter[InodeNumber] = attrs.field(factory=Counter)
     bricks: set[BrickId] = attrs.field(factory=set)
-    lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # of segments; -1: it has no record
+    lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # segment lengths; -1: no record
 
     def found(self, code: str, subject: str, detail: str) -> None:
-        """Note a defect."""
+        """Record a defect."""
         self.defects.append(Defect(code, subject, detail))
 
 
 def survey(state: State, progress: Callable[[int], None]) -> Survey:
-    """Check every row of every table against the others; `progress` is told how many rows were seen."""
+    """Cross-check the rows of all tables. `progress` is called periodically with the number of rows checked."""
     result = Survey()
     seen = 0
     for step in (_bricks, _entries, _extents, _missing, _held, _inodes, _segments, _policies, _conversions):
@@ -72,9 +72,9 @@ def _bricks(state: State, result: Survey) -> Iterator[None]:
         result.bricks.add(brick.id)
         subject = f"brick {brick.id}"
         if keys.number_of(key) != brick.id:
-            result.found("wrong-number", subject, f"stands under {keys.number_of(key)}")
+            result.found("wrong-number", subject, f"is stored under key {keys.number_of(key)}")
         if brick.standing is not Standing.REMOVED and uuids.setdefault(brick.uuid, brick.id) != brick.id:
-            result.found("repeated-brick", subject, f"is the same folder as brick {uuids[brick.uuid]}")
+            result.found("repeated-brick", subject, f"is the same directory as brick {uuids[brick.uuid]}")
         yield
 
 
@@ -88,21 +88,21 @@ def _entries(state: State, result: Survey) -> Iterator[None]:
         result.children[parent] += 1
         inode = state.find_inode(record.number)
         if inode is None:
-            result.found("dangling-entry", subject, f"leads to inode {record.number}, which does not exist")
+            result.found("dangling-entry", subject, f"refers to inode {record.number}, which does not exist")
         else:
             _entry_fits(result, subject, parent, record.kind, inode)
         if keys.entry_hash(key) != keys.name_hash(name, state.volume.seed):
-            result.found("misplaced-entry", subject, "its hash is not its name's: it cannot be looked up")
+            result.found("misplaced-entry", subject, "its hash does not match its name, so it cannot be looked up")
         yield
 
 
 def _entry_fits(result: Survey, subject: str, parent: InodeNumber, kind: int, inode: Inode) -> None:
     if inode.kind != kind:
-        result.found("wrong-kind", subject, f"says type {kind:o}, the inode says {inode.kind:o}")
+        result.found("wrong-kind", subject, f"has type {kind:o}, but its inode has type {inode.kind:o}")
     if inode.is_directory:
         result.subdirectories[parent] += 1
         if inode.parent != parent:
-            result.found("wrong-parent", subject, f"the directory says that its parent is {inode.parent}")
+            result.found("wrong-parent", subject, f"the directory records {inode.parent} as its parent")
 
 
 def _extents(state: State, result: Survey) -> Iterator[None]:
@@ -114,14 +114,14 @@ def _extents(state: State, result: Survey) -> Iterator[None]:
         result.extents += 1
         result.allocated[number] += extent.length
         if number == previous and offset < end:
-            result.found("overlapping-extents", subject, f"begins before the extent in front of it ends ({end})")
+            result.found("overlapping-extents", subject, f"overlaps the previous extent, which ends at {end}")
         previous, end = number, offset + extent.length
         if extent.missing:
             result.missing[number] += extent.length
         elif extent.inline:
             result.inline[number] += extent.length
             if len(extent.data) != extent.length:
-                result.found("wrong-inline-length", subject, f"{len(extent.data)} bytes for {extent.length}")
+                result.found("wrong-inline-length", subject, f"has {len(extent.data)} bytes, expected {extent.length}")
         else:
             _extent_fits(state, result, subject, extent.segment, extent.at + extent.length)
             result.live[extent.segment] += extent.length
@@ -133,12 +133,12 @@ def _missing(state: State, result: Survey) -> Iterator[None]:
     said = {InodeNumber(keys.number_of(key)): records.INLINE.decode(raw).bytes for key, raw in rows}
     for number in sorted(said.keys() | result.missing.keys()):
         if (have := said.get(number, 0)) != result.missing[number]:
-            result.found("wrong-missing-count", f"inode {number}", f"says {have}, counted {result.missing[number]}")
+            result.found("wrong-missing-count", f"inode {number}", f"recorded {have}, counted {result.missing[number]}")
         yield
 
 
 def _held(state: State, result: Survey) -> Iterator[None]:
-    """Bytes that a change has laid over live as long as it may be taken back; so do those under missing ones."""
+    """Count the data kept live without a file reference: shadowed extents, and extents held for rollback."""
     for _, raw in state.store.range(*keys.table(b"c")):
         extent = records.EXTENT.decode(raw)
         if not extent.inline:
@@ -151,14 +151,14 @@ def _held(state: State, result: Survey) -> Iterator[None]:
 
 
 def _extent_fits(state: State, result: Survey, subject: str, number: SegmentId, end: int) -> None:
-    if number not in result.lengths:  # a record lists up to 4096 ranges: it is read once, not for each extent
+    if number not in result.lengths:  # a record lists up to 4096 ranges, so read it only once
         segment = state.find_segment(number)
         result.lengths[number] = -1 if segment is None else segment.length
     length = result.lengths[number]
     if length < 0:
         result.found("missing-segment", subject, f"points into segment {number:016x}, which has no record")
     elif end > length:
-        result.found("extent-beyond-segment", subject, f"ends at {end} of segment {number:016x}'s {length}")
+        result.found("extent-beyond-segment", subject, f"ends at {end}, but segment {number:016x} has {length} bytes")
 
 
 def _inodes(state: State, result: Survey) -> Iterator[None]:
@@ -167,15 +167,17 @@ def _inodes(state: State, result: Survey) -> Iterator[None]:
         result.inodes += 1
         subject = f"inode {inode.number}"
         if keys.number_of(key) != inode.number:
-            result.found("wrong-number", subject, f"stands under {keys.number_of(key)}")
+            result.found("wrong-number", subject, f"is stored under key {keys.number_of(key)}")
         for code, have, want in _expectations(result, inode):
             if have != want:
-                result.found(code, subject, f"says {have}, counted {want}")
+                result.found(code, subject, f"recorded {have}, counted {want}")
         last = state.last_extent(inode.number)
         if last is not None and last[0] + last[1].length > inode.size:
-            result.found("extent-beyond-size", subject, f"bytes up to {last[0] + last[1].length}, size {inode.size}")
+            result.found(
+                "extent-beyond-size", subject, f"data ends at {last[0] + last[1].length}, size is {inode.size}"
+            )
         if (inode.links == 0) != state.is_orphan(inode.number):
-            result.found("wrong-orphan", subject, "has no name and is not kept as an orphan, or the other way round")
+            result.found("wrong-orphan", subject, "is unlinked but not an orphan, or is an orphan but still linked")
         yield
 
 
@@ -198,25 +200,27 @@ def _segments(state: State, result: Survey) -> Iterator[None]:
             live = result.live[segment.id]
             if segment.live != live or (live == 0) != (letter == b"G"):
                 subject = f"segment {segment.id:016x}"
-                result.found("wrong-live-count", subject, f"says {segment.live} living bytes, counted {live}")
+                result.found("wrong-live-count", subject, f"recorded {segment.live} live bytes, counted {live}")
             if bool(state.contents(segment.id)) != (letter == b"S"):
                 subject = f"segment {segment.id:016x}"
-                result.found("wrong-contents", subject, "what was packed into it is not known, or is kept for nothing")
+                result.found(
+                    "wrong-contents", subject, "its contents record is missing, or remains although it is garbage"
+                )
             _shards_fit(result, segment)
             yield
 
 
 def _shards_fit(result: Survey, segment: Segment) -> None:
-    """A volume of before bricks were registered has none that could be known."""
+    """Check a segment's brick list. A volume that predates the brick registry has no bricks to check against."""
     subject = f"segment {segment.id:016x}"
     if len(segment.bricks) != segment.protection.width:
-        named = f"names {len(segment.bricks)} bricks for {segment.protection.width} shards"
+        named = f"lists {len(segment.bricks)} bricks for {segment.protection.width} shards"
         result.found("wrong-shard-count", subject, named)
     if has_twice(segment.bricks):
         result.found("shards-together", subject, f"has two shards on one brick: {segment.bricks}")
     unknown = set(segment.bricks) - result.bricks - {NO_BRICK}
     if result.bricks and unknown:
-        result.found("unknown-brick", subject, f"has shards on bricks that no record names: {sorted(unknown)}")
+        result.found("unknown-brick", subject, f"has shards on unregistered bricks: {sorted(unknown)}")
 
 
 def _policies(state: State, result: Survey) -> Iterator[None]:
@@ -226,7 +230,7 @@ def _policies(state: State, result: Survey) -> Iterator[None]:
         if inode is None or inode.links == 0:
             result.found("dangling-policy", subject, "there is no such file or directory")
         elif policy.protection not in {None, inode.protection}:
-            result.found("wrong-policy", subject, f"says {policy.protection}, the inode says {inode.protection}")
+            result.found("wrong-policy", subject, f"is {policy.protection}, but the inode has {inode.protection}")
         yield
 
 
@@ -236,7 +240,7 @@ def _conversions(state: State, result: Survey) -> Iterator[None]:
         subject = f"conversion of inode {conversion.number}"
         inode = state.find_inode(conversion.number)
         if keys.number_of(key) != conversion.number:
-            result.found("wrong-number", subject, f"stands under {keys.number_of(key)}")
+            result.found("wrong-number", subject, f"is stored under key {keys.number_of(key)}")
         if inode is None or inode.links == 0:
             result.found("dangling-conversion", subject, "there is no such file or directory")
         yield
@@ -250,4 +254,4 @@ def _counters(state: State, result: Survey) -> None:
         ("wrong-inline-total", volume.inline_bytes, result.inline.total()),
     ):
         if have != want:
-            result.found(code, "volume", f"says {have}, counted {want}")
+            result.found(code, "volume", f"recorded {have}, counted {want}")

@@ -1,9 +1,11 @@
-"""What a descent of two Merkle trees means for a whole sync: which inodes it speaks of, and which it mends (ADR 27).
+"""The scope of a full resync, derived from a Merkle tree diff: which inodes to list and to repair (ADR 27).
 
-Rules: the other's tree is of the very snapshot that the sync is made from, and ours of rows that only this sync will
-change: nothing is on its way, so whatever is found differs. Of that the other says which it has not changed since we
-had it; these differ in silence. Give all of this a state that does not change meanwhile (a snapshot).
-Realms that are or were active-active are in neither tree: they go on by their changes, and the sync passes them by.
+The remote tree is built from the resync's own snapshot, and the local tree from rows that only this resync will change.
+Nothing is in flight, so every difference found is real. The source then reports which of those inodes it has not
+changed since this region received them; these have silently diverged. The state must not change during these queries,
+so pass a snapshot.
+
+Realms that are or were active-active are in neither tree. They keep merging changes, and the resync skips them.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -23,17 +25,18 @@ from dwd.namespace.sync_receiving import Differing, Doubts, footing
 
 @attrs.frozen
 class Silent:
-    """What differs though no index says so."""
+    """Silent divergence: differences that no change index reveals."""
 
-    doubts: Doubts  # what the sync is to ask for
-    overwritten: frozenset[InodeNumber]  # files of ours that get other bytes by that
-    removed: frozenset[InodeNumber]  # the other has them no more, though it has not changed their directory
+    doubts: Doubts  # what the resync must request
+    overwritten: frozenset[InodeNumber]  # local files whose data will be replaced
+    removed: frozenset[InodeNumber]  # absent at the source, although their directory is unchanged there
 
 
 def is_worth_it(state: State, region: RegionId, begun: Begun) -> bool:
-    """Whether a descent can stand for the list of all inodes, and saves anything: without a basis all is sent.
+    """Return whether a Merkle tree diff can replace listing all inodes, and would save work.
 
-    Both trees must be of the same realms, which nobody else changes here meanwhile.
+    It saves nothing without a basis, because everything is then sent. Both trees must cover the same realms, and
+    nothing else may change those realms locally in the meantime.
     """
     known = region_rows.realms(state).values()
     ours = {(one.id, one.epoch) for one in known if one.home == region and one.root}
@@ -44,10 +47,11 @@ def is_worth_it(state: State, region: RegionId, begun: Begun) -> bool:
 
 
 def _is_apart_from_merging(state: State, begun: Begun) -> bool:
-    """Whether both leave the same realms out, whose rows are not to be copied and whose changes reach into no other.
+    """Return whether both regions exclude the same active-active realms, and those can safely be ignored.
 
-    They do reach into a realm that lies in one of them, and into the one in which one of them was dissolved: a
-    conflict may move its root, and whoever has not heard yet changes what is in there.
+    They cannot if their rows must be copied, or if their changes can affect another realm. That is the case for a realm
+    nested in one of them, whose root a conflict may move, and for a realm into which one of them was dissolved, whose
+    contents a region that does not know yet may still change.
     """
     if not merging.has_merging(state):
         return not any(op.mode is RealmMode.ACTIVE_ACTIVE for op in begun.realms)
@@ -57,7 +61,10 @@ def _is_apart_from_merging(state: State, begun: Begun) -> bool:
 
 
 def _lies_in_merging(state: State, realm: RealmRecord) -> bool:
-    """Its record does not know of a realm around it that we have learnt of by a whole sync."""
+    """Return whether a realm is nested in an active-active one.
+
+    The realm's own record does not name an enclosing realm that was learned through a full resync.
+    """
     root = state.find_inode(realm.root)
     around = realm.above if root is None else region_rows.realm_of(state, root.parent)
     return merging.merges(state, around)
@@ -68,13 +75,16 @@ def _realms(state: State, region: RegionId) -> list[RealmRecord]:
 
 
 def _basis(state: State, region: RegionId) -> Seen:
-    """What the sync will say that we have."""
+    """Return the version vector that the resync will report as its basis."""
     record = region_rows.find_region(state, region)
     return record.basis if record is not None and record.torn else taking_over.seen(state)
 
 
 def differing(state: State, region: RegionId, descent: Descent) -> Differing | None:
-    """What was found, and our strays, whose bytes may be others under equal leaves. None: they are too many."""
+    """Return the inodes found by the diff plus the locally divergent ones, or None if there are too many.
+
+    Divergent files may have different data despite equal leaves.
+    """
     if descent.is_cut:
         return None
     realms = (one for one in _realms(state, region) if one.stray is not None)
@@ -86,7 +96,7 @@ def differing(state: State, region: RegionId, descent: Descent) -> Differing | N
 
 
 def question(state: State, region: RegionId, descent: Descent, judged: Collection[InodeNumber]) -> Wanted:
-    """Which of those that the other has are unchanged there? Not those of which a comparison has `judged` already."""
+    """Build the request that asks which differing inodes are unchanged at the source, except those in `judged`."""
     realms, record = _realms(state, region), region_rows.find_region(state, region)
     stray_after = {one.id: one.stray for one in realms}
     copied = max((through for through, _ in record.copied), default=0) if record else 0
@@ -94,7 +104,7 @@ def question(state: State, region: RegionId, descent: Descent, judged: Collectio
     def is_suspect(number: InodeNumber) -> bool:
         inode = state.find_inode(number)
         if inode is None or not inode.links:
-            return all(one.stray is None for one in realms)  # else we may have removed it
+            return all(one.stray is None for one in realms)  # otherwise it may have been removed locally
         if inode.realm not in stray_after or (number <= copied and not inode.is_directory):
             return False
         stray = stray_after[inode.realm]
@@ -107,7 +117,10 @@ def question(state: State, region: RegionId, descent: Descent, judged: Collectio
 
 
 def silent(state: State, descent: Descent, unchanged: Sequence[Leaf]) -> Silent:
-    """`unchanged`: the answer to that question. No command gives an inode another kind, so such a one is left."""
+    """Determine the silent divergence from `unchanged`, the reply to question().
+
+    An inode whose file type differs is skipped, because no command can change a type.
+    """
     both = ((leaf, state.find_inode(leaf.number)) for leaf in unchanged if leaf.number in descent.found)
     mendable = [(leaf, inode) for leaf, inode in both if inode is None or inode.kind == leaf.kind]
     here = {inode.number: merkle.leaf(state, inode).content for _, inode in mendable if inode and inode.links}
@@ -118,7 +131,7 @@ def silent(state: State, descent: Descent, unchanged: Sequence[Leaf]) -> Silent:
 
 
 def _below(state: State, inodes: Iterable[InodeNumber], among: set[InodeNumber]) -> Iterator[InodeNumber]:
-    """Those that have a name in one of these, or in one that has; each is taken out of `among`."""
+    """Yield the members of `among` that are linked below `inodes`, recursively, removing each from `among`."""
     waiting = list(inodes)
     while waiting and among:
         for _, raw in state.store.range(*keys.rows_of(b"D", waiting.pop())):

@@ -1,8 +1,8 @@
-"""What two regions say to each other in a whole sync: which rows changed since what the other has of them.
+"""The messages of a full resync, which transfer the rows that changed since the target last had them.
 
-Rules: the side that sends answers every question of one sync from one snapshot. Every inode and extent carries the
-index of its last change, so it is exact which are as the other has them, and bytes that are the same are not sent.
-Which inodes there are at all is told of those only in which the Merkle trees differ, if the other has descended them.
+The source answers every request of a resync from one snapshot. Every inode and extent carries the index of its last
+change, so the source knows exactly which ones the target has, and does not send unchanged data. If the target has run a
+Merkle tree diff, the source reports existence only for the inodes that differ.
 """
 
 from typing import TypeAlias
@@ -15,58 +15,58 @@ from dwd.model.region import RealmId, RegionId, Seen
 from dwd.namespace.merkle import Leaf
 from dwd.namespace.region_commands import Contest, Cut, PutRealm
 
-Place: TypeAlias = tuple[InodeNumber, int]  # all before this inode, and of it what is before this hash or byte
-Copied: TypeAlias = tuple[tuple[InodeNumber, LogIndex], ...]  # by earlier syncs, as RegionRecord has it
+Place: TypeAlias = tuple[InodeNumber, int]  # resume position: (inode, name hash or byte offset within it)
+Copied: TypeAlias = tuple[tuple[InodeNumber, LogIndex], ...]  # progress of earlier resyncs, as in RegionRecord
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True):
-    """A snapshot is open."""
+    """The source's description of the snapshot that it has opened."""
 
-    upto: LogIndex  # what it has of our log
-    realms: tuple[PutRealm, ...]  # all that we know
-    seen: Seen = ()  # what we have of other regions
-    tree: int = 0  # merkle.VERSION of its tree; 0: who tells it is older, and lists every inode whatever is wanted
-    lasts: tuple[InodeNumber, ...] = ()  # the highest inode of those that each region has made
-    doubted: tuple[RealmId, ...] = ()  # of the realms: the new home of one above them may not know them
-    merging: tuple[RealmId, ...] | None = None  # those that are or were active-active; None: no tree is without them
-    cut: Cut | None = None  # None: it was not asked for, or who tells it is older
+    upto: LogIndex  # the snapshot's index in the source's log
+    realms: tuple[PutRealm, ...]  # all realms known to the source
+    seen: Seen = ()  # the source's version vector
+    tree: int = 0  # merkle.VERSION of its tree; 0: an older source, which always lists every inode
+    lasts: tuple[InodeNumber, ...] = ()  # the highest inode number created by each region
+    doubted: tuple[RealmId, ...] = ()  # realms that the new primary of an enclosing realm may not know
+    merging: tuple[RealmId, ...] | None = None  # realms that are or were active-active; None: no tree excludes them
+    cut: Cut | None = None  # None: not requested, or the source is older
 
     @property
     def moment(self) -> LogIndex:
-        """Of its log: what was last changed up to here is sent as it is there."""
+        """The source log index up to which rows are sent exactly as the source has them."""
         return self.upto if self.cut is None else self.cut.steady
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):
-    """Inodes, or names, from a place on to the inode `until`."""
+    """A request for the inodes or directory entries from `place` through inode `until`."""
 
-    region: RegionId  # that asks
-    realms: tuple[RealmId, ...]  # that it takes from us
-    roots: tuple[InodeNumber, ...]  # of others that are in them: their names are ours to tell
-    names: bool  # of directories; else inodes with their attributes, and where files have bytes
+    region: RegionId  # the requesting region
+    realms: tuple[RealmId, ...]  # the realms that it takes from the source
+    roots: tuple[InodeNumber, ...]  # roots of nested realms, whose entries belong to the source
+    names: bool  # True: directory entries; False: inodes with their attributes and data ranges
     place: Place
     until: InodeNumber
-    basis: Seen  # what it has of all regions
-    copied: LogIndex = LogIndex(0)  # these inodes are as of this index of our log: an earlier sync came so far
-    doubtful: tuple[InodeNumber, ...] = ()  # these are not as we had them, or are not there
-    again: tuple[InodeNumber, ...] = ()  # these are told though they have not changed; of their bytes only what has
-    differing: tuple[InodeNumber, ...] | None = None  # of these alone it is told that they are there; None: of all
-    suspects: tuple[InodeNumber, ...] = ()  # nothing is wanted but the leaves of those of them that have not changed
+    basis: Seen  # the requester's version vector
+    copied: LogIndex = LogIndex(0)  # an earlier resync brought these inodes up to this source index
+    doubtful: tuple[InodeNumber, ...] = ()  # send in full: they differ or are absent at the requester
+    again: tuple[InodeNumber, ...] = ()  # send even if unchanged, but with changed data only
+    differing: tuple[InodeNumber, ...] | None = None  # report existence only for these; None: for all
+    suspects: tuple[InodeNumber, ...] = ()  # if set, request only the leaves of those that are unchanged
 
 
 class FileCopy(msgspec.Struct, frozen=True, array_like=True):
-    """An inode as it is, and where its bytes are, from `begin` on to `end`."""
+    """An inode with the positions of its data from offset `begin` to `end`."""
 
     inode: Inode
-    xattrs: tuple[tuple[bytes, bytes], ...]  # all, when it begins at 0
-    extents: tuple[tuple[int, int, bool], ...] = ()  # (offset, length, whether the other lacks these bytes)
+    xattrs: tuple[tuple[bytes, bytes], ...]  # all of them, if `begin` is 0
+    extents: tuple[tuple[int, int, bool], ...] = ()  # (offset, length, whether the requester lacks the data)
     begin: int = 0
     end: int = 0
     contest: Contest | None = None
 
 
 class Listing(msgspec.Struct, frozen=True, array_like=True):
-    """All names of a directory whose hashes are in [begin, end)."""
+    """All entries of a directory whose name hashes are in [begin, end)."""
 
     number: InodeNumber
     names: tuple[tuple[bytes, InodeNumber], ...]
@@ -75,10 +75,10 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Portion(msgspec.Struct, frozen=True, array_like=True):
-    """What changed, up to the place where it goes on."""
+    """One page of changed rows. `place` is the position at which to resume."""
 
     place: Place
-    present: tuple[InodeNumber, ...] = ()  # every inode that there is and was asked for, changed or not
+    present: tuple[InodeNumber, ...] = ()  # every requested inode that exists, changed or not
     files: tuple[FileCopy, ...] = ()
     listings: tuple[Listing, ...] = ()
-    unchanged: tuple[Leaf, ...] = ()  # of the suspects
+    unchanged: tuple[Leaf, ...] = ()  # the unchanged ones among `Wanted.suspects`

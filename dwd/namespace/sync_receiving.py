@@ -1,11 +1,13 @@
-"""The side of a whole sync that has fallen behind: what to ask, what to fetch, and what to log, one step at a time.
+"""The target side of a full resync: a generator of the requests, fetches and log commands to perform.
 
-Rules: first inodes and their bytes, then names, then what is no more: so whatever has a name is there at any moment.
-Without I/O: whoever drives it does each step, and sends back what came of it. Once the first is logged, the realms say
-what is here and nowhere else (dwd.namespace.strays): that is copied aside before the next. Broken off, it is begun
-again, and what was copied is not sent anew. A descent of the Merkle trees (dwd.namespace.sync_descending) says of
-which inodes it is asked whether they are there; without one all are listed. Whatever indices say has changed is sent,
-and what the descent or a comparison has found to differ in silence.
+Inodes and their data come first, then directory entries, then removals, so an entry always refers to an existing inode.
+This module performs no I/O: the caller executes each step and sends back its result. Once the first command is logged,
+the realm records identify what exists only locally (dwd.namespace.strays), and the caller must export that before the
+next step. An interrupted resync starts again, but does not resend what was already copied.
+
+A Merkle tree diff (dwd.namespace.sync_descending) limits the inodes whose existence is checked; without one, all inodes
+are listed. The source sends whatever its change indexes show as changed, plus any silent divergence found by the diff
+or by a comparison.
 """
 
 from bisect import bisect_left
@@ -31,30 +33,31 @@ from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
 from dwd.namespace.taking_over import abandoned, believed, given_up, left_over, whole
 
-_ROWS_MAX: Final = 1024  # of ours, looked at before one question
-_LOGGED_AT_ONCE: Final = 1024  # names, or inodes, in one command
+_ROWS_MAX: Final = 1024  # local rows examined per request
+_LOGGED_AT_ONCE: Final = 1024  # entries or inodes per command
 _TAKE_OVER: Final = (
-    "say `dwd region promote --path` of that directory, with --force if it asks for that, in a region whose "
-    "`dwd geo ls` lists it"
+    "run `dwd region promote --path` for that directory, adding --force if the command asks for it, in a region "
+    "whose `dwd geo ls` lists it"
 )
-AS_A_COPY: Final = "active-active directories have to be copied, too: it begins again"
-_PIECES_MAX: Final = 1024  # in one segment
+AS_A_COPY: Final = "active-active directories must also be copied: restarting the resync"
+_PIECES_MAX: Final = 1024  # per segment
 
 Piece: TypeAlias = tuple[InodeNumber, int, int]  # (file, offset, length)
 
 
 @attrs.frozen
 class Fetch:
-    """Get these bytes, as they stood there when the sync began, and keep them in a segment of ours, or inline."""
+    """A step that fetches data as of the start of the resync, and stores it in a local segment or inline."""
 
     pieces: tuple[Piece, ...]
 
 
 @attrs.frozen
 class Merge:
-    """Replicate that region's changes of active-active realms, and no others, until the cursor is here.
+    """A step that replicates only the source's active-active changes, until the cursor reaches `upto`.
 
-    Its rows cannot stand for them: every region changes those realms, and must remember what may be taken back.
+    Rows cannot replace these changes, because every region writes to those realms and must retain what may be rolled
+    back.
     """
 
     upto: LogIndex
@@ -62,33 +65,33 @@ class Merge:
 
 @attrs.frozen
 class Doubts:
-    """What is to come though no index says that it has changed (dwd.namespace.comparing)."""
+    """The inodes to transfer even though no change index marks them as changed (dwd.namespace.comparing)."""
 
-    rows: frozenset[InodeNumber] = frozenset()  # attributes; of a directory its names, too
-    content: frozenset[InodeNumber] = frozenset()  # of those: all bytes
-    is_partial: bool = False  # more may differ: any directory may have the name of what is to go
+    rows: frozenset[InodeNumber] = frozenset()  # attributes, and the entries of a directory
+    content: frozenset[InodeNumber] = frozenset()  # subset for which all data is transferred
+    is_partial: bool = False  # more may differ, so any directory may have an entry for an inode to be removed
 
     def rows_among(self, inodes: Sequence[Inode]) -> tuple[InodeNumber, ...]:
-        """Those whose rows are to come."""
+        """Return the numbers of those `inodes` whose rows must be transferred."""
         return tuple(one.number for one in inodes if one.number in self.rows or (self.is_partial and one.is_directory))
 
     def without_files(self) -> "Doubts":
-        """Those whose bytes were to come are left as they are: with the home's rows they would look right."""
+        """Return a copy without the files that need data. With only the primary's rows, they would appear correct."""
         return Doubts(self.rows - self.content, is_partial=self.is_partial)
 
 
 @attrs.frozen
 class Footing:
-    """While this stays as it is, a whole sync copies the same realms, and nothing else changes their rows."""
+    """The preconditions of a resync: while unchanged, it copies the same realms and nothing else alters their rows."""
 
     cursor: LogIndex
-    realms: frozenset[tuple[RealmId, InodeNumber, int, LogIndex | None]]  # of that region: root, epoch, strays
-    merging: tuple[RealmId, ...]  # of all regions
+    realms: frozenset[tuple[RealmId, InodeNumber, int, LogIndex | None]]  # the source's: (id, root, epoch, stray)
+    merging: tuple[RealmId, ...]  # active-active realms of all regions
     copied_from: frozenset[RegionId]
 
 
 def footing(state: State, region: RegionId) -> Footing:
-    """As it is now."""
+    """Return the current preconditions for a resync from `region`."""
     record, realms = region_rows.find_region(state, region), region_rows.realms(state).values()
     its = frozenset((one.id, one.root, one.epoch, one.stray) for one in realms if one.home == region)
     cursor = LogIndex(0) if record is None else record.applied
@@ -97,40 +100,44 @@ def footing(state: State, region: RegionId) -> Footing:
 
 @attrs.frozen
 class Differing:
-    """What a descent has come to: any other inode is here as it is there, or in neither, as far as leaves tell."""
+    """The result of a Merkle tree diff. Judging by the leaves, every other inode is the same in both regions."""
 
     numbers: frozenset[InodeNumber]
-    footing: Footing  # of our tree: on another it says nothing
-    doubts: Doubts = attrs.field(factory=Doubts)  # what differs in silence, and is to be mended
+    footing: Footing  # when the local tree was built; the result is invalid under any other
+    doubts: Doubts = attrs.field(factory=Doubts)  # silent divergence to repair
 
 
 Step: TypeAlias = (
     Wanted | Fetch | Merge | Transfer
-)  # the Portion of the first is sent back, the StoreData of the second
+)  # the caller sends back a Portion for a Wanted, and a StoreData for a Fetch
 Answer: TypeAlias = Portion | StoreData | None
 
 
 def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
-    """The first command of a sync. It may be logged twice.
+    """Return the first command of a resync. Logging it twice is harmless.
 
-    Raises RegionRefused: it would make us the home of a realm whose files we have no more, or pass changes of one by,
-    or leave one that nobody is the home of.
+    The resync must not make this region the primary of a realm whose files it no longer has, skip changes to a realm,
+    or leave a realm without a primary.
+
+    Raises:
+        RegionRefused: it would do one of these.
     """
     realms = believed(state, region, begun.realms, begun.doubted)
     if lost := given_up(state, realms):
         raise RegionRefused(
-            f"it takes this region for the home of realm {lost[0].id}, which was given up here when two regions were "
-            f"promoted at once: {_TAKE_OVER} (here it is not listed)"
+            f"the source region considers this region the primary of realm {lost[0].id}, which was dissolved here "
+            f"when two regions were promoted at once: {_TAKE_OVER} (it is not listed here)"
         )
     if left := abandoned(state, region, realms):
         raise RegionRefused(
-            f"it has given realm {left[0].id} up for a region that was promoted without knowing it. This ends when "
-            f"that one is heard of; if another has won, {_TAKE_OVER} (there it is not listed)"
+            f"the source region dissolved realm {left[0].id} in favor of a region that was promoted without "
+            f"knowing it. This clears once that region is heard from; if another region has won, {_TAKE_OVER} (it "
+            "is not listed in the source region)"
         )
     if over := left_over(state, region, realms):
         raise RegionRefused(
-            f"it does not know realm {over[0]}, and a node here may be too old to give that up: start every node of "
-            "this region with this version, or remove it"
+            f"the source region does not know realm {over[0]}, and a node in this region may be too old to "
+            "dissolve it: start every node with this version, or remove the old ones"
         )
     return Transfer(region, begun.upto, realms=realms, seen=begun.seen, cut=begun.cut)
 
@@ -138,7 +145,7 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
 def catch_up(
     state: State, region: RegionId, begun: Begun, doubts: Doubts | None = None, differing: Differing | None = None
 ) -> Generator[Step, Answer, None]:
-    """Make what we have of a region's realms a moment of it: the one of the snapshot that it has opened."""
+    """Generate the steps that bring the local copy of a region's realms to the state of its open snapshot."""
     return _CatchUp(state, region, begun, doubts or Doubts(), differing).steps()
 
 
@@ -170,20 +177,21 @@ class _CatchUp:
         yield from self._remove()
         if not is_copy and self._region in merging.copied_from(self._state):
             raise Overloaded(AS_A_COPY)
-        if self._begun.cut is not None:  # of changes that were passed by, only now all are seen to be of these realms
+        if self._begun.cut is not None:  # only now can all skipped changes be attributed to these realms
             yield opening(self._state, self._region, self._begun)
         yield replace(opening(self._state, self._region, self._begun), through=EVERY_INODE)
 
     def _merge(self) -> Generator[Step, Answer, None]:
-        """It moves the cursor, but the footing holds: no inode of a realm with one home comes or goes by it.
+        """Merge active-active changes. The cursor moves, but the Merkle tree diff remains valid.
 
-        Bytes may be laid in one, by a write to files of both kinds. Indices say that these have changed.
+        Merging never creates or removes an inode in a single-primary realm. A write that spans both kinds of realm may
+        add data to one, but the change indexes reveal that.
         """
         before = footing(self._state, self._region)
         yield Merge(self._upto)
         self._footing = attrs.evolve(before, cursor=self._upto) if self._footing == before else None
 
-    # Inodes and bytes
+    # Inodes and data
 
     def _copy_some(self, place: Place) -> Generator[Step, Answer, Place]:
         mine, until, differing = self._own(place)
@@ -194,7 +202,7 @@ class _CatchUp:
         wanted = replace(self._wanted(place, until, copied, doubtful), again=again, differing=differing)
         portion = yield from _ask(wanted)
         lacking = self._lacking(portion)
-        if lacking:  # no further than before: nobody has looked at what lacks behind that
+        if lacking:  # stop where the first reply did: nothing beyond it has been checked
             last = InodeNumber(min(until, portion.place[0] if portion.place[1] else portion.place[0] - 1))
             portion = yield from _ask(replace(wanted, until=last, doubtful=(*doubtful, *lacking)))
         present = set(portion.present)
@@ -216,7 +224,7 @@ class _CatchUp:
         return Wanted(me, tuple(realms), roots, False, place, until, basis, copied, doubtful)  # noqa: FBT003
 
     def _realms(self) -> set[RealmId]:
-        """Those that it is the home of, by its own word and as far as we know; and what was dissolved in them."""
+        """Return the realms of which both sides consider the source the primary, and those dissolved into them."""
         known = region_rows.realms(self._state)
         told = {op.id for op in self._begun.realms if op.home == self._region}
         its = (realm for realm in known.values() if realm.home == self._region)
@@ -227,11 +235,14 @@ class _CatchUp:
     def _record(self) -> RegionRecord:
         record = region_rows.find_region(self._state, self._region)
         if record is None:
-            raise BadRequest(f"there is no region {self._region}")
+            raise BadRequest(f"region {self._region} does not exist")
         return record
 
     def _own(self, place: Place) -> tuple[list[Inode], InodeNumber, tuple[InodeNumber, ...] | None]:
-        """Some of ours that belong to that region; the last number that was looked at; and all, if of a descent."""
+        """Return the next local inodes of the source's realms and the last number examined.
+
+        The third value lists all the numbers examined if they came from a Merkle tree diff, and is None otherwise.
+        """
         state, differing = self._state, None
         if self._footing == footing(state, self._region):
             first = bisect_left(self._differing, place[0])
@@ -246,7 +257,7 @@ class _CatchUp:
         return mine, numbers[-1] if len(numbers) == _ROWS_MAX else EVERY_INODE, differing
 
     def _copied(self, number: InodeNumber) -> tuple[LogIndex, InodeNumber]:
-        """The moment that an earlier sync made of this inode and those behind it, and up to which."""
+        """Return the index to which an earlier resync brought this inode, and the last inode that it applies to."""
         found = (one for one in sorted(self._record.copied) if number <= one[0])
         through, moment = next(found, (EVERY_INODE, LogIndex(0)))
         return moment, through
@@ -254,7 +265,7 @@ class _CatchUp:
     def _doubtful(
         self, mine: Sequence[Inode], until: InodeNumber, found: AbstractSet[InodeNumber]
     ) -> tuple[InodeNumber, ...]:
-        """What was changed here, and not there; and what was found to differ."""
+        """Return the inodes that have divergent local changes or were found to differ."""
         realms = region_rows.realms(self._state)
         strays = {realm.id: realm.stray for realm in realms.values() if realm.stray is not None}
         return tuple(
@@ -265,7 +276,7 @@ class _CatchUp:
         )
 
     def _lacking(self, portion: Portion) -> tuple[InodeNumber, ...]:
-        """What is not here, though it is taken to be: all of it, or the bytes that have not changed there."""
+        """Return the inodes that the source assumes are here, entirely or in their unchanged data, but are absent."""
         came = {copy.inode.number for copy in portion.files if all(is_new for _, _, is_new in copy.extents)}
         found = ((number, self._state.find_inode(number)) for number in portion.present if number not in came)
         return tuple(number for number, inode in found if inode is None or inode.links == 0)
@@ -288,8 +299,8 @@ class _CatchUp:
         for pieces, following in pairwise(chain(groups, [()])):
             data = yield Fetch(pieces)
             if not isinstance(data, StoreData):
-                raise BadRequest(f"{type(data).__name__} is not what was to be fetched")
-            unfinished = (following or pieces[-1:])[0][0]  # those before it are whole, and stay if this is broken off
+                raise BadRequest(f"unexpected result for a fetch: {type(data).__name__}")
+            unfinished = (following or pieces[-1:])[0][0]  # earlier files are complete and survive an interruption
             through = min(unfinished, doubted or unfinished) - 1
             is_further = through >= files[0].inode.number
             yield Transfer(self._region, self._upto, InodeNumber(through if is_further else 0), data=data)
@@ -298,13 +309,14 @@ class _CatchUp:
             yield Transfer(self._region, self._upto, inodes=mended)
 
     def _at_first(self, inode: Inode) -> Inode:
-        """A file that was found to differ does so, by a nanosecond, until all its bytes are here.
+        """Offset the mtime of a silently diverged file by one nanosecond until all its data has arrived.
 
-        Only this node knows of the doubt: if another ends the sync, the next comparison must find the file again.
+        Only this node knows of the divergence. If another node finishes the resync, the next comparison must find the
+        file again.
         """
         return replace(inode, mtime=inode.mtime ^ 1) if inode.number in self._doubts.content else inode
 
-    # Names
+    # Directory entries
 
     def _name_some(self, place: Place) -> Generator[Step, Answer, Place]:
         mine, until, differing = self._own(place)
@@ -322,7 +334,7 @@ class _CatchUp:
             yield Transfer(self._region, self._upto, entries=some)
 
     def _remove(self) -> Generator[Step, Answer, None]:
-        """What is in a directory that is no more has no name by that."""
+        """Remove the inodes that no longer exist at the source, starting with the entries of removed directories."""
         for number in self._gone:
             names = self._state.store.range(*keys.rows_of(b"D", number))
             yield from self._log_names([(number, keys.entry_name(key), InodeNumber(0)) for key, _ in names])
@@ -333,12 +345,12 @@ class _CatchUp:
 def _ask(wanted: Wanted) -> Generator[Step, Answer, Portion]:
     portion = yield wanted
     if not isinstance(portion, Portion):
-        raise BadRequest(f"{type(portion).__name__} is no answer to what was asked")
+        raise BadRequest(f"unexpected reply to a resync request: {type(portion).__name__}")
     return portion
 
 
 def _xattrs(state: State, copy: FileCopy) -> Iterator[tuple[InodeNumber, bytes, bytes | None]]:
-    """Those that differ, and those that are no more."""
+    """Yield the extended attributes that differ or were removed."""
     number, there = copy.inode.number, dict(copy.xattrs)
     rows = state.store.range(*keys.rows_of(b"X", number))
     here = {keys.xattr_name(key): records.XATTR.decode(raw).value for key, raw in rows}
@@ -347,7 +359,7 @@ def _xattrs(state: State, copy: FileCopy) -> Iterator[tuple[InodeNumber, bytes, 
 
 
 def _holes(copy: FileCopy) -> Iterator[tuple[InodeNumber, int, int]]:
-    """Where it has no bytes."""
+    """Yield the holes of a file copy."""
     if not copy.inode.is_regular:
         return
     at = copy.begin
@@ -358,7 +370,7 @@ def _holes(copy: FileCopy) -> Iterator[tuple[InodeNumber, int, int]]:
 
 
 def _pieces(copy: FileCopy) -> Iterator[Piece]:
-    """The bytes that we lack, none longer than a segment."""
+    """Yield the ranges that are lacking locally, none longer than a segment."""
     for offset, length, is_new in copy.extents:
         if is_new:
             for at in range(offset, offset + length, SEGMENT_BYTES_MAX):
@@ -366,7 +378,7 @@ def _pieces(copy: FileCopy) -> Iterator[Piece]:
 
 
 def _grouped(pieces: Iterator[Piece]) -> Iterator[tuple[Piece, ...]]:
-    """As many as fit in a segment."""
+    """Group pieces so that each group fits in one segment."""
     group: list[Piece] = []
     room = SEGMENT_BYTES_MAX
     for piece in pieces:
@@ -380,7 +392,7 @@ def _grouped(pieces: Iterator[Piece]) -> Iterator[tuple[Piece, ...]]:
 
 
 def _renamed(state: State, listing: Listing) -> Iterator[tuple[InodeNumber, bytes, InodeNumber]]:
-    """Names that lead elsewhere here than there, or nowhere."""
+    """Yield the entries that differ from the source's listing, with inode 0 for those to remove."""
     number, there = listing.number, dict(listing.names)
     end = min(keys.entries_from(number, listing.end), keys.rows_of(b"D", number)[1])
     rows = state.store.range(keys.entries_from(number, listing.begin), end)

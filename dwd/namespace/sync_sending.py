@@ -1,4 +1,4 @@
-"""The side of a whole sync that has the realms: answers over one snapshot of its state, each of bounded size."""
+"""The source side of a full resync: replies of bounded size, all computed from one snapshot."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
@@ -20,32 +20,36 @@ from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
 from dwd.namespace.sync_messages import Begun, Copied, FileCopy, Listing, Place, Portion, Wanted
 
-_ROWS_MAX: Final = 4096  # told of in one answer, and looked at for one that lists them all
-_PASSED_MAX: Final = 1 << 18  # looked at for another: some seconds
-_BYTES_MAX: Final = 512 * 1024  # of one answer, about: one inode's attributes may come on top
-_PIECE_ROWS: Final = 4096  # extents or names of one inode in one answer
+_ROWS_MAX: Final = 4096  # inodes per reply, and rows examined for a reply that lists every inode
+_PASSED_MAX: Final = 1 << 18  # rows examined for any other reply: a few seconds
+_BYTES_MAX: Final = 512 * 1024  # approximate reply size; one inode's extended attributes may exceed it
+_PIECE_ROWS: Final = 4096  # extents or entries of one inode per reply
 _ROW_BYTES: Final = 24
 _HASHES_END: Final = 1 << 55
 
-Laid: TypeAlias = Mapping[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]]  # by (file, offset, length)
+Laid: TypeAlias = Mapping[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]]  # keyed by (file, offset, length)
 
 
 def begin(state: State) -> Begun:
-    """What the other is told first."""
+    """Return the first reply of a resync, which describes the snapshot."""
     realms = tuple(map(shown, region_rows.realms(state).values()))
     tree, kinds = (merkle.VERSION, merkle.lasts(state)), (taking_over.doubted(state), merging.merging_realms(state))
     return Begun(state.volume.changed, realms, taking_over.seen(state), *tree, *kinds)
 
 
 def answer(state: State, wanted: Wanted) -> Portion:
-    """What changed since the other had it. Raises BadRequest: it has too many suspects."""
+    """Return the next page of rows changed since the requester had them.
+
+    Raises:
+        BadRequest: the request has too many suspects.
+    """
     if wanted.suspects:
         return _unchanged(state, wanted)
     return _names(state, wanted) if wanted.names else _inodes(state, wanted)
 
 
 def weigh(state: State, wanted: Wanted, copied: Copied) -> int:
-    """About how many bytes of files the other lacks, by indices. What is not looked at is taken to be like the rest."""
+    """Estimate from change indexes how many bytes of file data the requester lacks, extrapolating if necessary."""
     realms, since, earlier = _sent(state, wanted), _Since(state, replace(wanted, copied=LogIndex(0))), sorted(copied)
     named_at = None if merging.has_merging(state) else cache(state.named_at)
     lacking = looked_at = rows = 0
@@ -68,7 +72,7 @@ def weigh(state: State, wanted: Wanted, copied: Copied) -> int:
 
 
 def laid(state: State, files: Iterable[FileData]) -> Laid:
-    """Where the bytes of these ranges lie; one of which some are missing here is left out."""
+    """Return the extents that hold each range, omitting any range with locally missing data."""
     found: dict[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]] = {}
     for file in files:
         for offset, length, _ in file.ranges:
@@ -89,7 +93,7 @@ def _rows(state: State, wanted: Wanted) -> Iterator[Inode]:
 
 
 class _Since:
-    """The index of our log up to which the other has a realm's inodes as they were here."""
+    """A per-realm cache of the local log index up to which the requester has the realm's inodes."""
 
     def __init__(self, state: State, wanted: Wanted) -> None:
         self._state = state
@@ -104,7 +108,11 @@ class _Since:
         return self._known[realm.id]
 
     def _find(self, realm: RealmRecord) -> LogIndex:
-        """Since we are its home the other had it from us, before that from others, of whom we may have had more."""
+        """Compute the index for one realm.
+
+        Since this region became primary, the requester has received the realm from here. Before that it received it
+        from other regions, of whose changes this region may have had more.
+        """
         state, basis = self._state, dict(self._wanted.basis)
         if not basis:
             return LogIndex(0)
@@ -118,7 +126,7 @@ class _Since:
 
 
 def _sent(state: State, wanted: Wanted) -> dict[RealmId, RealmRecord]:
-    """The realms that are wanted and ours to tell."""
+    """Return the requested realms of which this region is the primary."""
     known = region_rows.realms(state)
     wished = (known[realm] for realm in wanted.realms if realm in known)
     return {one.id: one for one in wished if one.home == state.volume.region}
@@ -126,7 +134,7 @@ def _sent(state: State, wanted: Wanted) -> dict[RealmId, RealmRecord]:
 
 def _unchanged(state: State, wanted: Wanted) -> Portion:
     if len(wanted.suspects) > merkle.FOUND_MAX:
-        raise BadRequest(f"{len(wanted.suspects)} inodes are too many to look at at once")
+        raise BadRequest(f"too many inodes in one request: {len(wanted.suspects)}")
     realms, since = _sent(state, wanted), _Since(state, wanted)
     ours = (one for one in map(state.find_inode, wanted.suspects) if one and one.links and one.realm in realms)
     leaves = tuple(merkle.leaf(state, one) for one in ours if one.changed <= since(realms[one.realm]))
@@ -164,22 +172,24 @@ def _inodes(state: State, wanted: Wanted) -> Portion:
 
 
 def _weight(copy: FileCopy) -> int:
-    """About how many bytes it is in an answer."""
+    """Return the approximate size of a file copy in a reply, in bytes."""
     lost = () if copy.contest is None else [(name, wanted) for _, name, wanted in copy.contest.names]
     texts = sum(len(one) + len(other) for one, other in (*copy.xattrs, *lost))
     return _ROW_BYTES * (4 + len(copy.extents)) + len(copy.inode.target) + texts
 
 
 def _next(wanted: Wanted, number: InodeNumber, rows: int) -> Place:
-    """Behind the last one seen, or behind all that were asked for."""
+    """Return the resume position: after the last inode examined, or after the entire requested range."""
     last = number if rows == _rows_max(wanted) else wanted.until
     return InodeNumber(min(last + 1, EVERY_INODE)), 0
 
 
 def _is_new(since: LogIndex, named_at: Callable[[SegmentId], LogIndex] | None, extent: Extent) -> bool:
-    """What a write leaves of an extent is a new row, of bytes that have stood there since their segment was named.
+    """Return whether an extent holds data written after `since`.
 
-    Not where realms merge, or did (no `named_at`): there bytes that were laid over may come back.
+    The remainder of a partly overwritten extent is a new row, but its data dates from when its segment was committed.
+    This does not hold if any realm is or was active-active (`named_at` is None), because a rollback can restore
+    overwritten data.
     """
     if extent.changed <= since:
         return False
@@ -226,7 +236,7 @@ def _names(state: State, wanted: Wanted) -> Portion:
 
 
 def _listing(state: State, number: InodeNumber, begin: int) -> Listing:
-    """Names of one hash stay together."""
+    """Return one page of a directory's entries. Names with the same hash stay on one page."""
     names: list[tuple[bytes, InodeNumber]] = []
     last = -1
     for key, raw in state.store.range(keys.entries_from(number, begin), keys.rows_of(b"D", number)[1]):

@@ -1,10 +1,12 @@
-"""A region hears that a realm has another home: what it has of that realm may be less or more than what the home had.
+"""Handling of primary changes, after which a region may have more or less of a realm than its new primary.
 
-A new home begins with what it had of the one before, up to `forked`. Whoever has less of that gets the rest from the
-new one, by a whole sync of what it lacks: the old home may be gone. Whoever has more has changes that the realm has not
-(above all the home before, which could not ship them): these are `stray`, and a whole sync puts the home's in their
-place. So a realm is never a mixture of two. What a region says and does as the home of a realm that is none here is
-passed by, and that is noted: if the realm turns out to be one after all, all that the region has comes anew.
+A new primary starts with what it had received from the old one, up to `forked`. A region with less gets the rest from
+the new primary by a full resync, because the old one may be gone. A region with more, typically the old primary itself,
+has divergent changes (`stray`), which a full resync replaces with the new primary's rows. A realm therefore never mixes
+two histories.
+
+Updates and changes from the claimed primary of a realm that does not exist locally are skipped, and this is recorded.
+If the realm later turns out to exist, everything from that region is resynced.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -22,16 +24,16 @@ from dwd.namespace.region_commands import PutRealm
 from dwd.namespace.sessions import WITH_AWAITED_SYNCS, WITH_MIXTURES, all_apply_as, forget_undone
 from dwd.namespace.state import State
 
-_LOOKED_AT_MAX = 4096  # rows of our outbox; if there are more, some of them will be of the realm
+_LOOKED_AT_MAX = 4096  # outbox rows examined; if there are more, assume that some belong to the realm
 
 
 def hear(state: State, index: LogIndex, op: PutRealm) -> bool:
-    """A realm's home ships what it says of it. False: what we have of that home is no moment of it now."""
+    """Apply a realm update shipped by its primary. Return False if a full resync from that primary is now needed."""
     known = region_rows.realms(state).get(op.id)
     if known is None and op.epoch == 1:
         _begin(state, index, op)
     elif known is not None and (not known.root or (op.epoch, op.home) < (known.epoch, known.home)):
-        pass  # it is over
+        pass  # dissolved or superseded
     elif known is not None and _goes_on(state, op, known):
         region_rows.put_realm(state, with_settings(state, op, known))
     elif _is_behind(state, op):
@@ -44,7 +46,7 @@ def hear(state: State, index: LogIndex, op: PutRealm) -> bool:
 
 
 def _pass_by(state: State, home: RegionId, realm: RealmId) -> None:
-    """Note who takes itself for the home of a realm, if that is none here."""
+    """Record that a region claims to be the primary of a realm that does not exist locally."""
     known, region = region_rows.realms(state).get(realm), region_rows.find_region(state, home)
     if (known is not None and known.root) or region is None or home == state.volume.region:
         return
@@ -53,10 +55,11 @@ def _pass_by(state: State, home: RegionId, realm: RealmId) -> None:
 
 
 def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRealm, ...]) -> None:
-    """What a region knows of all realms when its whole state comes: nothing has to come before that."""
+    """Apply the realm list that a region sends with a full resync. No earlier update is needed first."""
     merged = {one.id for one in region_rows.realms(state).values() if one.merges}
     if told and _dissolves_as_told(state):
-        _hear_all(state, origin, index, tuple(op for op in told if op.root))  # others may be so for a home that lost
+        # the rest may have been dissolved for a primary that lost
+        _hear_all(state, origin, index, tuple(op for op in told if op.root))
         _dissolve_unknown(state, origin, told)
     else:
         _hear_all(state, origin, index, told)
@@ -65,26 +68,32 @@ def hear_at_last(state: State, origin: RegionId, index: LogIndex, told: tuple[Pu
             _pass_by(state, origin, op.id)
     for one in region_rows.realms(state).values():
         if one.merges and one.id not in merged:
-            copy_all(state, one.home)  # we lack what it was when it became active-active
+            copy_all(state, one.home)  # its contents from when it became active-active are lacking here
 
 
 def _dissolves_as_told(state: State) -> bool:
-    """An older node takes every realm for a stray that it has heard of since it parted, and would write other rows."""
+    """Return whether all nodes dissolve realms according to the new primary's list.
+
+    An older node treats every realm that it learned of after diverging as divergent, and would write different rows.
+    """
     return all_apply_as(state, WITH_AWAITED_SYNCS)
 
 
 def _are_all_new(state: State) -> bool:
-    """An older node knows none of the rules of ADR 14, decision 10, and would write other rows."""
+    """Return whether all nodes implement ADR 14, decision 10. An older node would write different rows."""
     return all_apply_as(state, WITH_MIXTURES)
 
 
 def _dissolve_unknown(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> None:
-    """Only a new home can say which realms in its own it knows: we may have heard of one long after it was made."""
+    """Dissolve the nested realms that a new primary does not know.
+
+    Only that primary can tell which they are, because this region may have learned of a realm long after its creation.
+    """
     by_id = {op.id: op for op in told}
 
     def is_known(one: RealmRecord) -> bool:
         op = by_id.get(one.id)
-        return realm_maker(one.id) == origin if op is None else bool(op.root)  # it may be later than the snapshot
+        return realm_maker(one.id) == origin if op is None else bool(op.root)  # it may be newer than the snapshot
 
     for realm in list(region_rows.realms(state).values()):
         op = by_id.get(realm.id)
@@ -109,14 +118,14 @@ def _hear_all(state: State, origin: RegionId, index: LogIndex, told: tuple[PutRe
             if op.home == origin:
                 _change(state, index, op, known, ((origin, index),))
                 continue
-            # The new home's own word has not come, and what we have of the old one is no more kept up.
+            # The new primary's own update has not arrived, and the data from the old one is no longer kept current.
             had = seen(state)
             _change(state, LogIndex(0), op, known, had)
             tear(state, op.home, had)
 
 
 def _is_stray(state: State, op: PutRealm, told: dict[RealmId, PutRealm]) -> bool:
-    """Whether it was made in a realm that had another home by then: we would know it from that one."""
+    """Return whether a realm was created under a replaced primary. Otherwise the new one would have reported it."""
     above = told.get(op.above)
     for _ in told:
         known = None if above is None else region_rows.realms(state).get(above.id)
@@ -127,7 +136,7 @@ def _is_stray(state: State, op: PutRealm, told: dict[RealmId, PutRealm]) -> bool
 
 
 def doubted(state: State) -> tuple[RealmId, ...]:
-    """Realms that the whole sync of a new home may dissolve yet: nobody is to learn of them from us."""
+    """Return the realms that a new primary's full resync may still dissolve, which others must not adopt."""
     known = region_rows.realms(state)
     pairs = ((one, known[one.above].stray) for one in known.values() if one.id != ROOT_REALM and one.above in known)
     return tuple(one.id for one, stray in pairs if one.root and stray is not None and one.made > stray)
@@ -136,9 +145,9 @@ def doubted(state: State) -> tuple[RealmId, ...]:
 def believed(
     state: State, origin: RegionId, told: tuple[PutRealm, ...], doubts: Collection[RealmId]
 ) -> tuple[PutRealm, ...]:
-    """Of what a region tells: not a realm that it doubts and we do not have, nor what lies in such a one.
+    """Filter a region's realm list, omitting the realms it doubts that do not exist here, and those inside them.
 
-    Its own are told as dissolved, so that it is noted that they are passed by.
+    The region's own omitted realms are listed as dissolved, so that skipping their changes is recorded.
     """
     here = {one.id for one in region_rows.realms(state).values() if one.root}
     left_out, more = set[RealmId](), set(doubts) - here
@@ -150,7 +159,7 @@ def believed(
 
 
 def left_over(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> list[RealmId]:
-    """Realms that this whole sync is to dissolve, and would not: a node has come that may be an older one."""
+    """Return the realms that this resync should dissolve but would not, because a node may run an older version."""
     if _dissolves_as_told(state):
         return []
     known, there = region_rows.realms(state), {op.id for op in told if op.root}
@@ -161,9 +170,10 @@ def left_over(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> lis
 
 
 def given_up(state: State, told: tuple[PutRealm, ...]) -> list[PutRealm]:
-    """Realms that are said to be ours, which we dissolved for another new home than the one that is told now.
+    """Return the realms attributed to this region that it dissolved for a different new primary.
 
-    That one's rows may have taken the place of theirs. So we cannot be their home again: who has them takes them over.
+    That primary's rows may have replaced their contents, so this region cannot be their primary again. A region that
+    still has them must take them over.
     """
     by_id = {op.id: op for op in told}
 
@@ -177,11 +187,12 @@ def given_up(state: State, told: tuple[PutRealm, ...]) -> list[PutRealm]:
 
 
 def abandoned(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> list[RealmRecord]:
-    """Realms that we have from a region that has dissolved them: its whole sync would pass their changes by.
+    """Return the realms that their primary `origin` has dissolved, so that its resync would skip their changes.
 
-    Until the home above them has said whether it knows them, ours stay a moment, which can be taken over. There is
-    nothing to wait for if that home is the one that tells, and has not lost; nor for an active-active one that is being
-    copied: it is no moment, and no word of that home passes the copy.
+    Until the enclosing realm's primary reports whether it knows them, the local copies stay consistent and can be
+    promoted. There is nothing to wait for if that primary is `origin` itself and has not been replaced. Nor is there
+    for an active-active realm that is being copied: it is not consistent, and no update from that primary can overtake
+    the copy.
     """
     known, gone = region_rows.realms(state), {op.id for op in told if not op.root}
     claims = (op for op in told if op.root and op.home == origin and op.id in known)
@@ -195,7 +206,7 @@ def abandoned(state: State, origin: RegionId, told: tuple[PutRealm, ...]) -> lis
 
 
 def outwards(state: State, realm: RealmRecord) -> Iterator[RealmRecord]:
-    """Those that it lies in, from the nearest on."""
+    """Yield the realms that enclose a realm, innermost first."""
     known = region_rows.realms(state)
     for _ in known:
         if realm.id == ROOT_REALM or realm.above not in known:
@@ -206,7 +217,7 @@ def outwards(state: State, realm: RealmRecord) -> Iterator[RealmRecord]:
 
 def _learn(state: State, origin: RegionId, index: LogIndex, op: PutRealm) -> None:
     known = region_rows.realms(state)
-    # Then we may have passed its changes by, as those of a region that was not their home for us.
+    # If so, its changes may have been skipped because their region was not its primary here.
     was_refused = op.id in known or (op.above in known and known[op.above].stray is not None)
     root = state.find_inode(op.root)
     if root is not None:
@@ -218,7 +229,7 @@ def _learn(state: State, origin: RegionId, index: LogIndex, op: PutRealm) -> Non
 
 
 def _doubt_others(state: State, origin: RegionId, op: PutRealm, told: tuple[PutRealm, ...]) -> None:
-    """A realm was learnt by a whole sync, and not in its order: what we have beside it may not fit."""
+    """Schedule resyncs of related realms after a realm was learned out of order through a full resync."""
     if not _are_all_new(state):
         return
     known = region_rows.realms(state)
@@ -226,15 +237,15 @@ def _doubt_others(state: State, origin: RegionId, op: PutRealm, told: tuple[PutR
         region_rows.put_realm(state, replace(inner, changed=state.index, above=op.id))
     above = known.get(op.above)
     if above is not None and above.home not in {origin, state.volume.region}:
-        tear(state, above.home, seen(state))  # in what we have of that one the directory may be elsewhere, or nowhere
+        tear(state, above.home, seen(state))  # in its local rows, the directory may be elsewhere or absent
     for one in [one for one in region_rows.regions(state) if op.id in one.passed]:
         rest = tuple(realm for realm in one.passed if realm != op.id)
         region_rows.put_region(state, replace(one, changed=state.index, passed=rest))
-        tear(state, one.id, ())  # it may be a later home than the one that is told
+        tear(state, one.id, ())  # it may be a later primary than the one reported
 
 
 def _is_behind(state: State, op: PutRealm) -> bool:
-    """Whether we lack something of the home before that the new one had."""
+    """Return whether this region lacks changes from the former primary that the new primary had."""
     if op.former == state.volume.region:
         return False
     former = region_rows.find_region(state, op.former)
@@ -242,24 +253,27 @@ def _is_behind(state: State, op: PutRealm) -> bool:
 
 
 def _begin(state: State, index: LogIndex, op: PutRealm) -> None:
-    """A realm is made, if whoever says so is the home of where it is; else that is a stray."""
+    """Create a realm if the sender is the primary of the enclosing realm. Otherwise the update is divergent."""
     root = state.find_inode(op.root)
     above = None if root is None else region_rows.realms(state).get(root.realm)
     if root is None or above is None or above.home != op.home or op.epoch != 1:
         return
     if above.id != op.above and _are_all_new(state):
-        return  # it has dissolved the one that we take it for the home of
+        return  # the sender has dissolved the realm that it is the primary of here
     try:
         settle(state, inhabitants(state, root), op.id)
     except NamespaceRefusal:
-        return  # whoever says so has not looked
+        return  # the sender did not validate it
     region_rows.put_realm(state, replace(above, changed=state.index, reached=index))
     region_rows.put_realm(state, replace(recorded(state, op), reached=index))
 
 
 def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, basis: Seen) -> bool:
-    """Another home. `basis`: what we have of it for certain, if we had the realm from the same one as it had."""
-    has_merged = known.merges and op.never_merged and _are_all_new(state)  # all that was, by anybody, is stray
+    """Switch a realm to a new primary. Return False if a full resync is needed.
+
+    `basis` is what this region certainly has of the new primary, provided that both followed the same former primary.
+    """
+    has_merged = known.merges and op.never_merged and _are_all_new(state)  # all merged changes are divergent
     if has_merged:
         known = region_rows.end_merging(state, known)
     parted, is_mixture = _parted(state, op, known, has_merged=has_merged), region_rows.is_copied(state, known)
@@ -268,7 +282,7 @@ def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, bas
     realm = replace(recorded(state, op), reached=index, made=known.made, stray=stray)
     realm = replace(realm, strays_are_ours=ours and not has_merged)
     if _are_all_new(state):
-        realm = replace(realm, above=known.above)  # the new home may not have heard of one that was made around it
+        realm = replace(realm, above=known.above)  # the new primary may not know a newer enclosing realm
     region_rows.put_realm(state, realm)
     _forget_copied(state, op.home)
     if known.merges and is_mixture:
@@ -283,34 +297,37 @@ def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, bas
         dissolve(state, realm, lambda one: one.made <= stray)
     tear(state, op.home, basis if _follows(state, op, known) and not is_mixture else ())
     if op.mode is RealmMode.ACTIVE_ACTIVE and not known.merges and _are_all_new(state):
-        copy_all(state, op.home)  # no change takes our strays away
+        copy_all(state, op.home)  # no merged change would remove the divergent ones
     return False
 
 
 def _follows(state: State, op: PutRealm, known: RealmRecord) -> bool:
-    """Whether it was taken from the home that we know, and not from another time in which that one was the home.
+    """Return whether the new primary directly succeeds the known one, rather than another term of that region.
 
-    Only votes pass epochs over.
+    Only elections skip epochs.
     """
     is_next = op.epoch == known.epoch + 1 or (op.epoch > known.epoch and bool(op.voters or known.voters))
     return known.home == op.former and (is_next or not _are_all_new(state))
 
 
 def _goes_on(state: State, op: PutRealm, known: RealmRecord) -> bool:
-    """Two mixtures that one region has taken over differ in nothing but their epochs."""
+    """Return whether an update continues the known history.
+
+    Two forced promotions by the same region differ only in their epochs, and are separate histories.
+    """
     is_another = op.former == op.home and op.epoch != known.epoch and not op.voters
     return goes_on(op, known) and not (is_another and _are_all_new(state))
 
 
 def _forget_copied(state: State, home: RegionId) -> None:
-    """However far a sync of that region has come, it had nothing of a realm that it is the home of only now."""
+    """Reset the progress of a region's resync, which did not cover the realm that it has just taken over."""
     known = region_rows.find_region(state, home)
     if known is not None and known.copied:
         region_rows.put_region(state, replace(known, changed=state.index, copied=()))
 
 
 def dissolve(state: State, realm: RealmRecord, stays: Callable[[RealmRecord], bool]) -> None:
-    """A realm in there that does not stay is as stray as all else: the new home knows it as part of its own."""
+    """Dissolve the nested realms for which `stays` is false. The new primary treats them as part of its realm."""
     for one in list(region_rows.realms(state).values()):
         if one.above != realm.id or one.id == realm.id or not one.root:
             continue
@@ -324,7 +341,7 @@ def dissolve(state: State, realm: RealmRecord, stays: Callable[[RealmRecord], bo
 
 
 def whole(state: State, realm: RealmRecord) -> RealmId:
-    """The nearest one that was not dissolved: itself, or one above it."""
+    """Return the realm itself or, if it was dissolved, the nearest enclosing realm that was not."""
     known = region_rows.realms(state)
     for _ in known:
         if realm.root:
@@ -334,10 +351,10 @@ def whole(state: State, realm: RealmRecord) -> RealmId:
 
 
 def _parted(state: State, op: PutRealm, known: RealmRecord, *, has_merged: bool) -> LogIndex | None:
-    """The index of our log behind which our changes of a realm are not the new home's; None: there are none."""
+    """Return the local log index after which a realm diverges from its new primary, or None if it does not."""
     me, forked = state.volume.region, op.forked
     if known.merges:
-        return None  # whoever made them, they find their places
+        return None  # active-active changes are merged whatever their origin
     if _follows(state, op, known) and op.former == me:
         return forked if has_merged or _changed_since(state, op.id, forked) else None
     former = region_rows.find_region(state, op.former)
@@ -349,7 +366,7 @@ def _parted(state: State, op: PutRealm, known: RealmRecord, *, has_merged: bool)
 
 
 def _changed_since(state: State, realm: RealmId, index: LogIndex) -> bool:
-    """Whether we, as its home, have changed a realm behind this index."""
+    """Return whether this region, as primary, changed a realm after `index`."""
     if index < state.volume.outbox_after:
         return True
     rows = list(outbox.shipped(state, index, _LOOKED_AT_MAX, state.volume.outbox_bytes + 1))
@@ -357,17 +374,17 @@ def _changed_since(state: State, realm: RealmId, index: LogIndex) -> bool:
 
 
 def _is_change(state: State, row: outbox.OutboxRecord, realm: RealmId) -> bool:
-    """What is said of a realm changes nothing in it; that one is made in it does."""
+    """Return whether an outbox row changes a realm's contents. Creating a nested realm does; settings do not."""
     if isinstance(row.operation, PutRealm):
         return row.operation.id != realm == row.operation.above
-    if row.realm != realm and isinstance(row.operation, StoreData):  # a row names the realm of one of its files
+    if row.realm != realm and isinstance(row.operation, StoreData):  # a row names the realm of only one file
         is_in_it = any(region_rows.realm_of(state, file.number) == realm for file in row.operation.files)
         return is_in_it and _are_all_new(state)
     return row.realm == realm
 
 
 def tear(state: State, region: RegionId, basis: Seen) -> None:
-    """What we have of a region is no moment of it any more. `basis`: what it has in it for certain; none: nothing."""
+    """Mark a region as needing a full resync. `basis` is what is certainly present locally; empty means nothing."""
     known = region_rows.find_region(state, region)
     if known is not None and not (known.torn and basis):
         merging = known.merging or not known.torn
@@ -376,7 +393,7 @@ def tear(state: State, region: RegionId, basis: Seen) -> None:
 
 
 def copy_all(state: State, region: RegionId) -> None:
-    """Have a whole sync of a region that brings the rows of its active-active realms, too: changes cannot do it."""
+    """Schedule a full resync from a region that also copies its active-active realms, as merging cannot fix them."""
     tear(state, region, seen(state))
     known = region_rows.find_region(state, region)
     if known is not None and known.merging:
@@ -384,5 +401,5 @@ def copy_all(state: State, region: RegionId) -> None:
 
 
 def seen(state: State) -> Seen:
-    """What we have of all other regions."""
+    """Return the local version vector: the cursor in every other region's outbox."""
     return tuple((region.id, region.applied) for region in region_rows.regions(state) if region.applied)

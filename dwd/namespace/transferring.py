@@ -1,9 +1,11 @@
-"""Put the rows of a whole sync as they are in another region, where its outbox does not reach back to what we have.
+"""Application of the rows of a full resync, used when a region's outbox no longer reaches the local cursor.
 
-Rules: rows are put, not changed: applied twice they are the same. What is ours of an inode stays ours: its protection,
-its read level, where its bytes are. Between the first and the last of one sync the realms of that region are a mixture
-here: nothing of its outbox is applied to them, and none is taken over but by force (mixtures.py). Active-active
-realms go on by their changes meanwhile, unless these cannot bring them (region_rows.is_copied).
+Rows are overwritten rather than modified, so applying them twice is harmless. An inode's region-local properties are
+preserved: its protection, its read level and the location of its data.
+
+Between the first and last command of a resync, the source's realms are partially resynced here. None of its outbox is
+applied to them, and they can be promoted only by force (dwd.namespace.mixtures). Active-active realms keep merging
+changes meanwhile, unless they have to be copied (region_rows.is_copied).
 """
 
 import errno
@@ -26,12 +28,12 @@ from dwd.namespace.sessions import WITH_CUTS, all_apply_as
 from dwd.namespace.state import State
 from dwd.namespace.tree import check_kind
 
-_COPIED_MAX: Final = 16  # a sync that was broken off more often begins some of it anew
-CUT_OFF: Final = ((InodeNumber(0), LogIndex(1 << 62)),)  # as `copied`: no row is put until another sync begins
+_COPIED_MAX: Final = 16  # a resync interrupted more often than this repeats some work
+CUT_OFF: Final = ((InodeNumber(0), LogIndex(1 << 62)),)  # value of `copied` that blocks rows until a new resync
 
 
 def transfer(state: State, op: Transfer) -> Done:
-    """Put some rows; the last makes what we have of that region a moment of it."""
+    """Write a batch of resync rows. The last batch makes the local copy of the source's realms consistent."""
     origin = region_rows.find_region(state, op.region)
     if origin is None or not origin.is_present or op.region == state.volume.region:
         raise NamespaceRefusal(errno.ENOENT)
@@ -55,10 +57,10 @@ def transfer(state: State, op: Transfer) -> Done:
 
 
 def _admit(state: State, origin: RegionRecord, op: Transfer) -> None:
-    """Raises NamespaceRefusal. Behind a sync that was cut off, only the first command of another is taken."""
+    """Validate a Transfer, or raise NamespaceRefusal. After a fenced resync, only the start of a new one passes."""
     reopens = origin.copied == CUT_OFF and origin.standing is RegionStanding.ACTIVE and op.realms and not op.through
     if not reopens and any(moment > op.upto for _, moment in origin.copied):
-        raise NamespaceRefusal(errno.ESTALE)  # a later sync has begun, or this one was cut off
+        raise NamespaceRefusal(errno.ESTALE)  # a later resync has begun, or this one was fenced off
     _check(state, op)
     cuts.check(state, op)
     if reopens:
@@ -66,7 +68,7 @@ def _admit(state: State, origin: RegionRecord, op: Transfer) -> None:
 
 
 def _hear_of_realms(state: State, op: Transfer) -> None:
-    """A third region may turn out to have one more that is to be copied: a sync of it that runs has passed that by."""
+    """Apply the realm list. Fence off a third region's resync if it has skipped a realm that must now be copied."""
     before = cuts.to_be_copied(state)
     taking_over.hear_at_last(state, op.region, op.upto, op.realms)
     homes = {home for _, home in cuts.to_be_copied(state) - before} - {op.region}
@@ -76,7 +78,7 @@ def _hear_of_realms(state: State, op: Transfer) -> None:
 
 
 def _open(state: State, op: Transfer) -> None:
-    """What the first of a sync means for active-active realms; those in the middle say nothing of them."""
+    """Handle active-active realms at the start of a resync. Intermediate commands carry nothing about them."""
     if op.realms:
         forgetting.forget_strays(state)
     if _has_of_the_removed(state, op):
@@ -86,14 +88,14 @@ def _open(state: State, op: Transfer) -> None:
 
 
 def _has_of_the_removed(state: State, op: Transfer) -> bool:
-    """Whether that region has changes of active-active realms that can never come here: who made them is gone."""
+    """Return whether the source has active-active changes from a removed region, which can never be shipped here."""
     its = dict(op.seen)
     gone = (one for one in region_rows.regions(state) if not one.is_present)
     return merging.has_merging(state) and any(its.get(one.id, 0) > one.applied for one in gone)
 
 
 def _check(state: State, op: Transfer) -> None:
-    """All of it before any row is put: names lead to what is here, or comes with them."""
+    """Validate the entire command before any row is written."""
     segment = None if op.data is None else op.data.segment
     check_epoch(state, segment)
     if segment is not None and state.names_segment(segment.id):
@@ -105,7 +107,11 @@ def _check(state: State, op: Transfer) -> None:
 
 
 def check_rows(state: State, op: Transfer | TakeMixture) -> None:
-    """Raises NamespaceRefusal: an inode cannot be so, or a name leads nowhere."""
+    """Check that the inodes are valid and that every entry refers to an existing or accompanying inode.
+
+    Raises:
+        NamespaceRefusal: a row is invalid (usually EINVAL), or an entry refers to an unknown inode (ENOENT).
+    """
     for row in op.inodes:
         check_kind(row.mode, row.target)
         known = state.find_inode(row.number)
@@ -119,14 +125,14 @@ def check_rows(state: State, op: Transfer | TakeMixture) -> None:
 
 
 def put_inode(state: State, row: Inode) -> None:
-    """Everything that users see of it, but for names and bytes."""
+    """Write an inode's user-visible attributes, leaving its entries, data and region-local properties alone."""
     known = state.find_inode(row.number)
     if known is None:
         state.volume.inodes += 1
         state.put_inode(replace(row, changed=state.index, allocated=0, protection=None, read_level=None))
         return
     if known.links == 0:
-        state.delete(keys.orphan(known.number))  # it has a name there, and will have it here
+        state.delete(keys.orphan(known.number))  # it is linked at the source and will be linked here
     if known.is_regular and row.size < known.size:
         known = files.resize(state, known, row.size)
     ours = {"allocated": known.allocated, "protection": known.protection, "read_level": known.read_level}
@@ -134,7 +140,7 @@ def put_inode(state: State, row: Inode) -> None:
 
 
 def _put_contests(state: State, op: Transfer) -> None:
-    """In the place of what conflicts had left of these inodes here."""
+    """Replace the local conflict state of the transferred inodes."""
     merged = (row.number for row in op.inodes if merging.merges(state, row.realm))
     ours = [one for number in merged if (one := merge_rows.contest(state, number)) is not None]
     for contest in ours if ours and all_apply_as(state, WITH_CUTS) else ():
@@ -151,7 +157,7 @@ def _put_xattr(state: State, number: InodeNumber, name: bytes, value: bytes | No
 
 
 def put_entry(state: State, parent: InodeNumber, name: bytes, number: InodeNumber) -> None:
-    """Let a name lead where it leads there; what is new here has its directory's policies."""
+    """Write or remove a directory entry. An inode without a protection or read level inherits its directory's."""
     there = state.find_entry(parent, name)
     if there is not None:
         state.delete(keys.name(there.number, parent, name))
@@ -170,7 +176,7 @@ def put_entry(state: State, parent: InodeNumber, name: bytes, number: InodeNumbe
 
 
 def _put_data(state: State, op: Transfer) -> None:
-    """Make holes, then lay bytes: the size is right before either."""
+    """Punch holes, then write data. The file size is already correct."""
     edit = files.ExtentEdit(state)
     for number, start, end in op.holes:
         inode = state.find_inode(number)
@@ -184,7 +190,7 @@ def _put_data(state: State, op: Transfer) -> None:
 
 
 def _remove(state: State, number: InodeNumber) -> bool:
-    """It is not there any more: here it is an orphan until it is reaped, for a mount may hold it."""
+    """Turn an inode that the source no longer has into an orphan, because a mount may still have it open."""
     inode = state.find_inode(number)
     if inode is None or inode.links == 0:
         return False
@@ -195,7 +201,7 @@ def _remove(state: State, number: InodeNumber) -> bool:
 
 
 def _note(state: State, op: Transfer) -> None:
-    """How far this sync is; at its end we are where that region was."""
+    """Record the progress of the resync. At its end, move the cursor to the source's snapshot."""
     origin = region_rows.find_region(state, op.region)
     if origin is None:
         return
@@ -223,7 +229,7 @@ def _note(state: State, op: Transfer) -> None:
 
 
 def _joined(origin: RegionRecord, through: InodeNumber, upto: LogIndex) -> tuple[tuple[InodeNumber, LogIndex], ...]:
-    """Earlier syncs that were broken off came as far as they came; this one begins at the first inode again."""
+    """Combine this resync's progress, which starts at the first inode, with that of interrupted earlier ones."""
     beyond = tuple(one for one in origin.copied if one[0] > through)
     joined = ((through, upto), *beyond)
     return joined if len(joined) <= _COPIED_MAX else joined[:_COPIED_MAX]

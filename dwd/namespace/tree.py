@@ -1,4 +1,4 @@
-"""Names: make, link, unlink, remove, rename. Each checks everything before it changes anything."""
+"""Directory operations: create, link, unlink, rmdir and rename. Each validates fully before it writes."""
 
 import errno
 import stat
@@ -21,13 +21,13 @@ _KINDS: Final = frozenset(
     {stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK, stat.S_IFBLK, stat.S_IFCHR}
 )
 _TYPE_AND_PERMISSIONS: Final = 0o177777
-_SLASH: Final = ord("/")  # `in` finds a number five times as quickly as bytes
+_SLASH: Final = ord("/")  # `in` finds an int five times faster than a bytes object
 _NO_PARENT: Final = InodeNumber(0)
 _DEVICES: Final = frozenset({stat.S_IFBLK, stat.S_IFCHR})
 
 
 def check_name(name: bytes) -> None:
-    """Names are any bytes but slash and NUL, 255 at most; the two dots are nobody's."""
+    """Validate a name: 1 to 255 bytes, without a slash or NUL, and neither "." nor ".."."""
     if len(name) > NAME_BYTES_MAX:
         raise NamespaceRefusal(errno.ENAMETOOLONG)
     if name in {b"", b".", b".."} or _SLASH in name or 0 in name:
@@ -35,7 +35,7 @@ def check_name(name: bytes) -> None:
 
 
 def _free_name(state: State, parent: InodeNumber, name: bytes) -> Inode:
-    """The directory in which a new name may be made."""
+    """Check that `name` is valid and unused, and return its directory."""
     check_name(name)
     directory = state.directory(parent)
     if state.find_entry(parent, name) is not None:
@@ -44,7 +44,7 @@ def _free_name(state: State, parent: InodeNumber, name: bytes) -> Inode:
 
 
 def change_directory(state: State, directory: Inode, entries: int, links: int = 0) -> Inode:
-    """Count entries and subdirectories that came or went."""
+    """Adjust a directory's entry and link counts, and update its times."""
     size, now = directory.size + entries, state.time
     return state.put_inode(
         replace(directory, changed=state.index, size=size, links=directory.links + links, mtime=now, ctime=now)
@@ -52,7 +52,7 @@ def change_directory(state: State, directory: Inode, entries: int, links: int = 
 
 
 def make_node(state: State, make: MakeNode) -> Done:
-    """Create anything under a free name."""
+    """Create an inode of any type under an unused name."""
     parent = _free_name(state, make.parent, make.name)
     check_kind(make.mode, make.target)
     _use_number(state, make.number)
@@ -64,7 +64,7 @@ def make_node(state: State, make: MakeNode) -> Done:
 
 
 def _use_number(state: State, number: InodeNumber) -> None:
-    """The number of what is made: the leader's choice, one of those that the session was lent, or its home's."""
+    """Consume a new inode's number, which the leader chose, the session reserved, or the origin region assigned."""
     if state.origin:
         return
     if state.session and number < state.volume.next_number:
@@ -75,7 +75,7 @@ def _use_number(state: State, number: InodeNumber) -> None:
 
 
 def check_kind(mode: int, target: bytes) -> None:
-    """Only a symbolic link has a target, and it is a path."""
+    """Validate a mode and link target. Only a symbolic link has a target, which must be a valid path."""
     if mode & ~_TYPE_AND_PERMISSIONS or stat.S_IFMT(mode) not in _KINDS:
         raise NamespaceRefusal(errno.EINVAL)
     symlink = stat.S_ISLNK(mode)
@@ -97,7 +97,7 @@ def _new_inode(state: State, make: MakeNode, parent: Inode) -> Inode:
     links, above = (2, parent.number) if directory else (1, _NO_PARENT)
     device = make.device if kind in _DEVICES else 0
     protection = parent.protection if directory or kind == stat.S_IFREG else None
-    # By position: by name it takes five times as long.
+    # Positional arguments: keywords take five times as long.
     return Inode(
         state.index, make.number, mode, links, make.uid, gid, now, now, now, len(make.target), 0, device,
         above, make.target, 0, protection, parent.read_level, parent.realm,
@@ -105,7 +105,7 @@ def _new_inode(state: State, make: MakeNode, parent: Inode) -> Inode:
 
 
 def _inherit_acl(state: State, parent: Inode, made: Inode, masked: int) -> Inode:
-    """Hand a directory's default list down to what is made in it; it takes the umask's place."""
+    """Apply a directory's default ACL to a new inode, in place of the umask."""
     if not parent.xattr_bytes or made.is_symlink:
         return made
     raw = state.find_xattr(parent.number, acl.DEFAULT)
@@ -123,7 +123,7 @@ def _inherit_acl(state: State, parent: Inode, made: Inode, masked: int) -> Inode
 
 
 def link(state: State, op: Link) -> Done:
-    """Give anything but a directory one name more; an orphan cannot come back."""
+    """Add a hard link. Directories and orphans cannot be linked."""
     inode = state.inode(op.number)
     parent = _free_name(state, op.parent, op.name)
     if inode.is_directory:
@@ -139,7 +139,7 @@ def link(state: State, op: Link) -> Done:
 
 
 def unlink(state: State, op: Unlink) -> Done:
-    """Take a name away; the last one makes an orphan, which lives while somebody holds it."""
+    """Remove a link. Removing the last one leaves an orphan, which exists as long as it is held open."""
     parent = state.directory(op.parent)
     inode = state.inode(state.entry(op.parent, op.name).number)
     if inode.is_directory:
@@ -150,7 +150,7 @@ def unlink(state: State, op: Unlink) -> Done:
 
 
 def remove_directory(state: State, op: RemoveDirectory) -> Done:
-    """Take away an empty directory."""
+    """Remove an empty directory."""
     parent = state.directory(op.parent)
     inode = state.inode(state.entry(op.parent, op.name).number)
     if not inode.is_directory:
@@ -163,7 +163,7 @@ def remove_directory(state: State, op: RemoveDirectory) -> Done:
 
 
 def _drop_link(state: State, inode: Inode) -> Inode:
-    """One name less; a directory has only one."""
+    """Decrement an inode's link count. A directory has only one link, so its count drops to 0."""
     links = 0 if inode.is_directory else inode.links - 1
     if links == 0:
         state.put_orphan(inode.number)
@@ -176,7 +176,7 @@ def _orphaned(inode: Inode) -> tuple[InodeNumber, ...]:
 
 
 def rename(state: State, op: Rename) -> Done:
-    """Move a name, replace another, or swap two."""
+    """Rename an entry, replacing the target or exchanging the two if requested."""
     check_name(op.name)
     check_name(op.new_name)
     source, target = state.directory(op.parent), state.directory(op.new_parent)
@@ -196,9 +196,10 @@ def rename(state: State, op: Rename) -> Done:
 
 
 def leave_whiteout(state: State, op: LeaveWhiteout) -> Done:
-    """Move a name, and make a whiteout under it. Where both names are of one file nothing moves, and nothing is made.
+    """Rename an entry and leave a whiteout under the old name. Do nothing if both names refer to the same file.
 
-    Other regions would have to be told of both in one: a volume that has some is no upper layer.
+    A geo-replicated volume refuses this, and so cannot be an overlayfs upper layer, because both steps would have to be
+    shipped as one.
     """
     if state.volume.region:
         raise NamespaceRefusal(errno.EINVAL)
@@ -222,7 +223,7 @@ def _check_replaceable(moved: Inode, victim: Inode) -> None:
 
 
 def check_no_cycle(state: State, moved: Inode, into: InodeNumber) -> None:
-    """A directory cannot move below itself, nor below one that lies in itself, as in a mixture of two moments."""
+    """Refuse to move a directory below itself, or into a cycle, which a partially resynced tree may contain."""
     if not moved.is_directory:
         return
     above, passed = into, {moved.number}

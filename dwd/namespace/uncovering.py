@@ -1,7 +1,8 @@
-"""Covered bytes become those of their file again, when the write that is missing over them will not come (ADR 31).
+"""Restoration of shadowed extents when the missing write above them will never arrive (ADR 31).
 
-Rules: it is a write of the home like any other, and is shipped: whoever has that write, or has it back, gets these
-bytes in its place. It is passable, for the home before may be lost for good, and nothing is to wait for it.
+The restoration is an ordinary write by the primary and is shipped, so any region that has or recovers the missing write
+gets the restored data instead. It is passable, because the former primary may be permanently lost and nothing should
+wait for it.
 """
 
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from dwd.namespace.state import State
 
 
 def may_uncover(state: State, realm: RealmRecord) -> bool:
-    """Whether this region alone says what its files have: as the home, or as the last region with data."""
+    """Return whether this region alone decides a realm's contents, as its primary or as the last data region."""
     return not realm.closed if _is_only_writer(state, realm) else not region_rows.has_copy_abroad(state)
 
 
@@ -25,7 +26,7 @@ def _is_only_writer(state: State, realm: RealmRecord) -> bool:
 
 
 def uncover(state: State, op: Uncover) -> Done:
-    """Lay those that are covered as they were when they were read; the value counts them."""
+    """Restore the shadowed extents that are unchanged since they were read. The outcome's value is their number."""
     realm = region_rows.realms(state).get(op.realm)
     pieces = op.pieces if realm is not None and may_uncover(state, realm) else ()
     still = (one for one in pieces if _is_as_read(state, op, one))

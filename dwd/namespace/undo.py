@@ -1,7 +1,7 @@
-"""What a command changed, so that it can be taken back: rows as they were, and bytes of segments that went or came.
+"""The undo log of a command: prior row values and changes to the live counts of segments.
 
-Rules: a row is noted once, before its first change. Segments are settled when all is done: bytes that one command frees
-and the next one names again are never garbage in between.
+A row is recorded once, before its first change. Segment counts are updated only at the end, so data that one command
+frees and the next one references again never becomes garbage in between.
 """
 
 from collections import Counter
@@ -12,19 +12,19 @@ import attrs
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.namespace.store import Store
 
-_TAKEN_BACK: Final = b"IDXEOPnaxl"  # tables; what is counted (V, S, B) is counted back, what is ours alone stays
+_TAKEN_BACK: Final = b"IDXEOPnaxl"  # tables that are undone; counters (V, S, B) are adjusted, local tables are kept
 
 
 @attrs.define(eq=False)
 class Undo:
-    """Of one command."""
+    """The undo log of one command."""
 
-    freed: Counter[SegmentId]  # bytes that are no longer pointed at, less those that are again
+    freed: Counter[SegmentId]  # net bytes that are no longer referenced
     before: dict[bytes, bytes | None] = attrs.field(factory=dict)
-    names: set[tuple[InodeNumber, bytes]] = attrs.field(factory=set)  # that were looked for, each with its directory
-    passed: set[InodeNumber] = attrs.field(factory=set)  # of which it was asked whether they are one with another
+    names: set[tuple[InodeNumber, bytes]] = attrs.field(factory=set)  # (directory, name) pairs looked up
+    passed: set[InodeNumber] = attrs.field(factory=set)  # directories checked for merges
 
     def note(self, store: Store, key: bytes) -> None:
-        """A row is about to change."""
+        """Record a row's current value before it changes."""
         if key not in self.before and key[0] in _TAKEN_BACK:
             self.before[key] = store.get(key)

@@ -1,4 +1,4 @@
-"""What overlayfs asks of its upper layer: a file goes, and what lies below it under that name stays hidden."""
+"""The whiteout command that overlayfs needs from its upper layer to hide a name in the layers below."""
 
 import msgspec
 
@@ -6,10 +6,10 @@ from dwd.model.ids import InodeNumber
 
 
 class LeaveWhiteout(msgspec.Struct, frozen=True, array_like=True, tag=47):
-    """Move a name, and leave a whiteout in its place: a character device 0:0 that nobody may open.
+    """Rename an entry and leave a whiteout in its place: a character device 0:0 with no permissions.
 
-    It is no field of Rename: whoever did not know that would move the name and leave nothing, and what was removed
-    would be seen again.
+    This is not a field of Rename, because a version that ignored the field would rename without leaving a whiteout, and
+    the removed file would reappear.
     """
 
     parent: InodeNumber
@@ -17,6 +17,6 @@ class LeaveWhiteout(msgspec.Struct, frozen=True, array_like=True, tag=47):
     new_parent: InodeNumber
     new_name: bytes
     replace: bool
-    number: InodeNumber  # of the whiteout
+    number: InodeNumber  # inode number of the whiteout
     uid: int
     gid: int

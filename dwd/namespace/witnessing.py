@@ -1,8 +1,8 @@
-"""What a witness does with another region's commands: it keeps them, and applies none.
+"""The log of a witness region, which stores other regions' commands without applying them.
 
-Rules: what it has confirmed it can give to whoever takes the place of a home that is lost, in order and without a gap.
-What all regions with data have need not be kept. Bytes of segments are never here: a command that names some counts
-only where these are, and so does all behind it, unless it is passable (passing.py).
+A witness can hand everything it has acknowledged to the successor of a lost primary, in order and without gaps. It need
+not keep what all data regions have. It never stores segment data, so a command with such data commits only in regions
+that have the data. So does every later command, unless the write is passable (dwd.namespace.passing).
 """
 
 import errno
@@ -26,12 +26,12 @@ from dwd.namespace.region_commands import PutRealm
 from dwd.namespace.sessions import WITH_COVERING, WITH_MISSING_BYTES, all_apply_as
 from dwd.namespace.state import State
 
-_HANDED_MAX: Final = 512  # commands at once: who takes them logs them as one
+_HANDED_MAX: Final = 512  # commands per batch, which the receiver logs as one
 _HANDED_BYTES_MAX: Final = 1 << 20
 
 
 class WitnessedRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table w: a command of another region, as it was shipped."""
+    """Table w: a command from another region, as it was shipped."""
 
     changed: LogIndex
     entry: Shipped
@@ -41,9 +41,10 @@ WITNESSED: Final = records.Format(WitnessedRecord)
 
 
 def keep(state: State, origin: RegionRecord, op: Replicate) -> Done:
-    """Have what came, if we are where it begins; the value is where we are then.
+    """Store a batch if it starts at the local cursor. The outcome's value is the resulting cursor.
 
-    Raises NamespaceRefusal(EINVAL): it is out of order.
+    Raises:
+        NamespaceRefusal: EINVAL if the batch is too large or out of order.
     """
     if op.after != origin.applied or op.upto <= op.after:
         return Done(value=origin.applied)
@@ -65,7 +66,7 @@ def keep(state: State, origin: RegionRecord, op: Replicate) -> Done:
 
 
 def _marks(state: State, origin: RegionRecord, op: Replicate) -> Iterator[LogIndex]:
-    """What begins() and _doubted() are from now on. An older daemon writes only the first."""
+    """Yield the new values of begins() and _doubted(). An older daemon writes only the first."""
     yield max(op.everywhere, begins(origin))
     do_all_know = all_apply_as(state, WITH_COVERING)
     if do_all_know or _has_known(origin):
@@ -73,43 +74,43 @@ def _marks(state: State, origin: RegionRecord, op: Replicate) -> Iterator[LogInd
 
 
 def _has_known(origin: RegionRecord) -> bool:
-    """Whether all nodes here have known passable writes at some time."""
+    """Return whether all local nodes have supported passable writes at some point."""
     return len(origin.marks) > 1
 
 
 def _doubted(origin: RegionRecord) -> LogIndex:
-    """Up to which index a command that is kept here may be passable, though it does not say so."""
+    """Return the index up to which a stored command may be passable without being marked as such."""
     return origin.marks[1][0] if _has_known(origin) else origin.applied
 
 
 def passes(state: State, origin: RegionRecord) -> bool:
-    """Whether every node of a witness would hand on, and vote by, all that stands behind passable writes."""
+    """Return whether every node of this witness would hand over, and vote by, the commands after passable writes."""
     return all_apply_as(state, WITH_MISSING_BYTES) and _doubted(origin) <= begins(origin)
 
 
 def _hear(state: State, op: PutRealm) -> None:
-    """Who is the home of what, and by which epoch: all that a voter has to know of a realm."""
+    """Record a realm's primary and epoch, which is all that a voter needs to know about it."""
     known = region_rows.realms(state).get(op.id)
     if known is None or (op.epoch, op.home) >= (known.epoch, known.home):
         region_rows.put_realm(state, realms.recorded(state, op))
 
 
 def _forget(state: State, origin: RegionId, upto: LogIndex) -> None:
-    """Some rows at a time: there are few, unless a region was away."""
+    """Drop a batch of stored rows. There are only a few, unless a region was offline."""
     end = keys.witnessed(origin, LogIndex(upto + 1))
     for key, _ in list(state.store.range(keys.witnessed(origin, LogIndex(0)), end, OUTBOX_DROPPED_MAX)):
         state.delete(key)
 
 
 def begins(origin: RegionRecord) -> LogIndex:
-    """Behind which index of a region's log a witness has every command."""
+    """Return the index of a region's log after which the witness has every command."""
     return origin.marks[0][0] if origin.marks else LogIndex(0)
 
 
 def handed_on(state: State, origin: RegionRecord, after: LogIndex) -> tuple[Shipped, ...]:
-    """The next commands that may have counted by this witness, with the passable ones that stand before them."""
+    """Return the next commands that may have committed through this witness, and passable writes before them."""
     page = list(kept(state, origin, after, _HANDED_MAX, _HANDED_BYTES_MAX))
-    # A vote is judged by each node, and all must do alike. One that is joining takes back no word that was given.
+    # Every node evaluates a vote, and all must agree. A joining node must not retract an earlier acknowledgment.
     knows = _has_known(origin) or all_apply_as(state, WITH_MISSING_BYTES)
     run = list(takewhile(lambda one: (knows and one.passable) or not names_bytes(one.operation), page))
     goes_on = run and len(run) == len(page) and any(kept(state, origin, run[-1].index, 1, 1))
@@ -119,7 +120,7 @@ def handed_on(state: State, origin: RegionRecord, after: LogIndex) -> tuple[Ship
 
 
 def kept(state: State, origin: RegionRecord, after: LogIndex, rows_max: int, bytes_max: int) -> Iterator[Shipped]:
-    """The commands behind an index, in order: at least one if there is any; none if there would be a gap."""
+    """Yield the commands after an index in order: at least one if any exists, and none if there would be a gap."""
     if after < begins(origin):
         return
     left = bytes_max
