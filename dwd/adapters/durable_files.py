@@ -107,6 +107,16 @@ def sync_file(path: Path) -> None:
         os.close(fd)
 
 
+def rewrite_file(path: Path) -> None:
+    """Write a file's content back in place and sync it, including pages whose earlier writeback failed."""
+    with path.open("r+b") as file:
+        while data := file.read(MIB):
+            file.seek(-len(data), os.SEEK_CUR)
+            file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+
+
 def _write_all(fd: int, parts: Sequence[bytes | memoryview]) -> None:
     pending = [memoryview(part) for part in parts if len(part)]
     offset = 0

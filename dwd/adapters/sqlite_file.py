@@ -17,6 +17,7 @@ Format 1: application_id "DWFS", user_version 1; tables kv and meta, both (k, v)
 v = value + xxh3_64(k + value) big-endian; meta has "volume" (16 bytes) and "applied" (u64, big-endian).
 """
 
+import fcntl
 import os
 import sqlite3
 import struct
@@ -28,6 +29,7 @@ from urllib.parse import quote
 
 import xxhash
 
+from dwd.adapters.durable_files import rewrite_file
 from dwd.model.errors import CorruptStore, DataBusy, Fault, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.units import KIB, MIB
@@ -75,6 +77,7 @@ class SqliteFile:
         self._path = path
         self._reader = reader
         self._writer = writer
+        self._write_failed = False
         self._rows = reader.cursor()  # one for all reads: each ends before the next begins
 
     @classmethod
@@ -118,6 +121,7 @@ class SqliteFile:
             StoreFailed: the disk failed us.
         """
         _check_header(path)
+        _rewrite_log(path)
         try:
             writer = _connect(path, "rw", _WRITER_CACHE)
         except SQL_ERRORS as error:
@@ -188,6 +192,7 @@ class SqliteFile:
             run("COMMIT")
             run("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         except SQL_ERRORS as error:
+            self._write_failed = True
             raise _fault(self._path, error) from error
 
     def replace(self, path: Path, volume: VolumeId) -> LogIndex:
@@ -208,6 +213,7 @@ class SqliteFile:
                 source.backup(self._writer)
             self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         except SQL_ERRORS as error:
+            self._write_failed = True
             raise _fault(self._path, error) from error
         return applied
 
@@ -224,7 +230,14 @@ class SqliteFile:
             return [str(_fault(self._path, error))]
 
     def close(self) -> None:
-        """Let go of the file; every batch written is in it. Blocks."""
+        """Close the database. Blocks.
+
+        The last connection to close checkpoints SQLite's log and deletes it. After a failed sync that would lose
+        pages: SQLite does not copy them again, and the kernel has marked them clean. The read-only connection, which
+        cannot checkpoint, then closes last, and the next open replays the whole log.
+        """
+        if self._write_failed:
+            self._writer.close()
         self._reader.close()
         self._writer.close()
 
@@ -284,6 +297,24 @@ def _check_header(path: Path) -> None:
         raise CorruptStore(f"{path} is not a volume's state; {_REMEDY}")
     if version > FORMAT:
         raise FormatTooNew(f"{path} has format {version} and this version knows {FORMAT}; use the newer version")
+
+
+def _rewrite_log(path: Path) -> None:
+    """Write SQLite's log to disk again before SQLite recovers from it.
+
+    After a failed sync the log may exist only in clean pages of the page cache, which no later sync writes. SQLite
+    would checkpoint from it, and a power failure during that checkpoint would leave half a transaction in the database.
+    """
+    log = _log_of(path)
+    try:
+        if log.exists():
+            with path.open("r+b") as database:
+                fcntl.lockf(database, fcntl.LOCK_EX | fcntl.LOCK_NB)  # conflicts with SQLite's locks
+                rewrite_file(log)
+    except BlockingIOError as error:
+        raise DataBusy(f"{path} is open in another process; stop that one") from error
+    except OSError as error:
+        raise StoreFailed(f"{log}: {error.strerror}; check the disk and start again") from error
 
 
 def _check_volume(path: Path, connection: sqlite3.Connection, volume: VolumeId) -> None:

@@ -2,7 +2,8 @@
 
 Rules: one thread appends, another may sync meanwhile. Space is filled with zeros before it is used, so that a
 sync need not change the file's size, and a full disk is met before a record is begun. A page that a sync covers
-is never written again. A file that is followed by another was durable before the other got its name.
+is never written again, except with identical bytes during recovery.
+A file that is followed by another was durable before the other got its name.
 After a failed write or sync nothing is tried again: the kernel may have dropped the data and forgotten the error.
 """
 
@@ -20,10 +21,12 @@ import attrs
 from dwd.adapters.durable_files import read_beginning
 from dwd.codec.wal_frame import (
     PAGE_BYTES,
+    RECORD_HEADER_BYTES,
     FileHeader,
     Scan,
     Tail,
     decode_file_header,
+    durable_sequence,
     encode_file_header,
     encode_record,
     framed_length,
@@ -334,17 +337,23 @@ def _open(directory: Path, volume: VolumeId) -> tuple[FileWal, Iterator[tuple[in
     if not paths:
         _create_file(directory, FileHeader(volume, 1, 1))
         paths = [_path(directory, 1)]
-    files = [_recover(path, volume) for path in paths]
+    files = [_recover(path, volume) for path in paths[:-1]]
+    data = read_beginning(paths[-1], WAL_FILE_BYTES + 1)
+    last = _parse(paths[-1], data, volume)
+    files.append(last)
     _check_order(files)
-    last = files[-1]
-    _mend_tail(last)
+    _rewrite_tail(last, data)
+    _sync_directory(directory)  # the previous process may have died between naming the last file and this sync
     firsts = {file.header.number: file.header.first_sequence for file in files}
     wal = FileWal(directory, volume, firsts, last.content.next_sequence, last.content.end)
     return wal, _payloads(files)
 
 
 def _recover(path: Path, volume: VolumeId) -> _Recovered:
-    data = read_beginning(path, WAL_FILE_BYTES + 1)
+    return _parse(path, read_beginning(path, WAL_FILE_BYTES + 1), volume)
+
+
+def _parse(path: Path, data: bytes, volume: VolumeId) -> _Recovered:
     header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
     if len(data) > WAL_FILE_BYTES:
         raise CorruptWal(f"{path}: byte {WAL_FILE_BYTES}: the file goes on, and none is longer; {_REMEDY}")
@@ -372,16 +381,31 @@ def _damage(content: Scan) -> str:
     )
 
 
-def _mend_tail(last: _Recovered) -> None:
-    """Zero what was never acknowledged, so that it can never be taken for a record; make the rest durable."""
+def _rewrite_tail(last: _Recovered, data: bytes) -> None:
+    """Make the recovered records durable, and zero what follows them so that it is never taken for a record.
+
+    A sync alone is not enough. After a failed writeback Linux marks the page clean and reports the error only once,
+    so `data` may hold records that exist only in the page cache. Writing them again makes their pages dirty. Only
+    records that no later record proves durable are rewritten, with identical bytes.
+    """
+    start = _proven_durable_end(last, data)
+    end = last.content.end
     descriptor = os.open(last.path, os.O_RDWR | os.O_CLOEXEC)
     try:
-        size = os.fstat(descriptor).st_size
-        if last.content.tail is Tail.TORN:
-            _write_whole(descriptor, bytes(size - last.content.end), last.content.end)
+        _write_whole(descriptor, data[start:end].ljust(len(data) - start, b"\0"), start)
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def _proven_durable_end(last: _Recovered, data: bytes) -> int:
+    """Return the offset of the first record that was not yet synced when the last record was written."""
+    spans = last.content.spans
+    if not spans:
+        return PAGE_BYTES
+    durable = durable_sequence(data, spans[-1][0] - RECORD_HEADER_BYTES)
+    first_unproven = min(max(durable + 1 - last.header.first_sequence, 0), len(spans) - 1)
+    return spans[first_unproven][0] - RECORD_HEADER_BYTES
 
 
 def _payloads(files: list[_Recovered]) -> Iterator[tuple[int, bytes]]:

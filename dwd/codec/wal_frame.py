@@ -132,6 +132,12 @@ def scan(data: bytes, first_sequence: int, number: int) -> Scan:
     return _scan_from(data, PAGE_BYTES, first_sequence, number)
 
 
+def durable_sequence(data: bytes, at: int) -> int:
+    """Return the last sequence number that was synced when the intact record at offset `at` was written."""
+    *_, durable, _ = _RECORD_FIELDS.unpack_from(data, at)
+    return int(durable)
+
+
 def overwritten_header(data: bytes, content: Scan, number: int) -> int | None:
     """Return the offset of an overwritten record header after the last valid record, or None.
 
