@@ -17,6 +17,7 @@ from typing import Final
 import attrs
 
 from dwfs.mounts import device_of_mount
+from dwfs.procfs import read_process_file
 from dwfs.requesters import gives_up
 
 _PROCESSES_MAX: Final = 20_000
@@ -66,14 +67,13 @@ def _numbers_in(folder: Path) -> Iterable[int]:
 
 def _file_of(thread: int) -> tuple[str, int]:
     """The device and inode that its system call is about; nothing: it is in none, or about no file, or not for us."""
-    folder = Path(f"/proc/{thread}")
     try:
-        words = (folder / "syscall").read_text(encoding="ascii").split()
+        words = read_process_file(thread, "syscall").split()
         if len(words) < _WORDS:
             return "", 0
         descriptor = int(words[1], 16) & _DESCRIPTOR
-        file = _FILE.search((folder / "fdinfo" / str(descriptor)).read_text(encoding="ascii", errors="replace"))
-        mounts = (folder / "mountinfo").read_bytes().decode(errors="replace")
+        file = _FILE.search(read_process_file(thread, f"fdinfo/{descriptor}"))
+        mounts = read_process_file(thread, "mountinfo")
     except OSError:
         return "", 0
     mount = re.search(rf"^{file[1]} \d+ (\d+:\d+) ", mounts, re.MULTILINE) if file else None

@@ -5,11 +5,11 @@ Told by what looks twice a second anyway (dwfs.interrupting): two small files of
 
 import os
 from collections.abc import Callable
-from pathlib import Path
 from time import monotonic
 from typing import Final, TypeAlias
 
 from dwfs.lately import Lately
+from dwfs.procfs import read_process_file
 
 _STARVED_NS: Final = 50_000_000  # that it waited for a core between two looks; less is no news
 
@@ -46,7 +46,7 @@ def is_starved(before: Turns, now: Turns) -> bool:
 def turns_of(pid: int) -> Turns:
     """Of the process's main thread, which has its loop; nothing where the kernel does not count that."""
     try:
-        ran, waited, _ = Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()
+        ran, waited, _ = read_process_file(pid, "schedstat").split()
     except (OSError, ValueError):
         return 0, 0
     return int(ran), int(waited)

@@ -21,6 +21,7 @@ from typing import IO, Final
 import attrs
 
 from dwd.model.errors import BadConfig, Refusal
+from dwfs.procfs import read_process_file
 
 TYPES: Final = frozenset({"fuse.dwfs", "fuse"})  # of file systems that may be ours
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
@@ -77,7 +78,7 @@ def processes_that_see(device: str) -> list[tuple[int, str]]:
         with contextlib.suppress(OSError):  # it has ended, or is another user's
             namespace = os.readlink(folder / "ns" / "mnt")
             if namespace not in found and any(mount.device == device for mount in list_mounts(folder / "mountinfo")):
-                name = (folder / "comm").read_text(encoding="utf-8", errors="backslashreplace").strip()
+                name = read_process_file(folder.name, "comm").strip()
                 found[namespace] = int(folder.name), name
     return list(found.values())
 

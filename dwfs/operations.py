@@ -29,6 +29,7 @@ from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
 from dwfs.errno_map import answering
 from dwfs.metering import Traffic
+from dwfs.procfs import supplementary_groups
 
 _BLOCK_BYTES: Final = 4 * KIB  # of statfs
 _FIELDS: Final = attrgetter(*(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime")))
@@ -370,10 +371,7 @@ def _is_member(context: pyfuse3.RequestContext, group: int) -> bool:
     """Whether who asks belongs to a group, or may pass for it."""
     if context.uid == 0 or context.gid == group:
         return True
-    try:
-        return group in pyfuse3.get_sup_groups(context.pid)
-    except (OSError, RuntimeError):  # it has ended, or is not to be seen from here
-        return False
+    return group in supplementary_groups(context.pid)
 
 
 def _storable(time: int) -> int:

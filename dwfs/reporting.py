@@ -7,7 +7,6 @@ for the next one has everything.
 import math
 import os
 import resource
-from pathlib import Path
 from typing import Final
 
 import trio
@@ -19,6 +18,7 @@ from dwd.wire.mount_figures import MountFigures
 from dwfs.cache.dirty import Dirty
 from dwfs.client import Client
 from dwfs.metering import BLOCKS, DISK, INODES, METERS, Traffic
+from dwfs.procfs import read_process_file
 from dwfs.tracing import TRACER
 
 _LEAST_S: Final = 0.1  # whatever the daemon says
@@ -98,5 +98,5 @@ def _processor_s() -> float:
 
 
 def _resident_bytes() -> int:
-    pages = Path("/proc/self/statm").read_text(encoding="ascii").split()[1]
+    pages = read_process_file("self", "statm").split()[1]
     return int(pages) * os.sysconf("SC_PAGE_SIZE")

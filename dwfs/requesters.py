@@ -10,9 +10,10 @@ SA_RESTART, which /proc does not show; what takes a moment only must not fail fo
 
 import re
 from collections.abc import Iterable
-from pathlib import Path
 from signal import Signals
 from typing import Final
+
+from dwfs.procfs import read_process_file
 
 ROUTINE_S: Final = 5.0  # a silence that is longer than most fail-overs ends a wait by any signal that is caught
 
@@ -49,10 +50,7 @@ def is_exiting(stat: str) -> bool:
 
 def gives_up(pid: int, waited_s: float) -> bool:
     """Whether a process or thread that has waited so long has a signal to heed or is ending; False: or nobody knows."""
-    folder = Path(f"/proc/{pid}")
     try:
-        return has_signal((folder / "status").read_text(encoding="ascii", errors="replace"), waited_s) or is_exiting(
-            (folder / "stat").read_text(encoding="ascii", errors="replace")
-        )
+        return has_signal(read_process_file(pid, "status"), waited_s) or is_exiting(read_process_file(pid, "stat"))
     except OSError:
         return False

@@ -1,6 +1,7 @@
 """Who may do what: the rules of modes, sticky, setgid, setuid and ACLs, as another user sees them."""
 
 import os
+import shutil
 import stat
 import tempfile
 from pathlib import Path
@@ -221,3 +222,16 @@ def test_capabilities_go_with_a_write(shared: Volume, open_folder: Path) -> None
     with path.open("ab") as file:
         file.write(b"more")
     assert not run("/usr/sbin/getcap", path).stdout
+
+
+@pytest.mark.parametrize("program", ["резервнаякопия", "a\rGroups:\t1"])
+def test_process_name_does_not_affect_group_lookup(program, open_folder):
+    """The kernel truncates a process name to 15 bytes, here inside a UTF-8 character; the mount must survive it."""
+    path = open_folder / "shared"
+    path.touch()
+    os.chown(path, _SOMEBODY, 777)
+    path.chmod(0o2775)
+    shutil.copy(shutil.which("chmod"), open_folder / program)
+    done = _as_user(_SOMEBODY, f"'./{program}' 2664 shared", open_folder, (777,))
+    assert done.returncode == 0, done.stderr
+    assert stat.S_IMODE(path.stat().st_mode) == 0o2664
