@@ -1,5 +1,5 @@
-"""The mount: a FUSE file system that talks to its local daemon and holds nothing that cannot be lost.
+"""The FUSE client. It talks to the local daemon and keeps no durable state.
 
-Layers, from the top: cli and app (composition), operations (the pyfuse3 edge), engine (performs plans),
-client (the wire), handles and cache (pure). docs/ARCHITECTURE.md has the picture.
+Layers, from the top: the command line and the wiring of a mount, the pyfuse3 handlers, the engine (file system logic),
+the daemon client, and the pure handle tables and caches. See docs/ARCHITECTURE.md.
 """

@@ -1,4 +1,4 @@
-"""The command `dwfs`, and `python -m dwfs`."""
+"""Entry point for `dwfs` and `python -m dwfs`."""
 
 import sys
 

@@ -1,7 +1,8 @@
-"""Ends the connection of a mount whose process was killed, and cannot die.
+"""Aborting the FUSE connection of a mount process that was killed but cannot exit.
 
-A thread that tells the kernel of pages (dwfs.kernel) waits for those that are being read. When the process is killed
-then, nobody answers these reads; the thread keeps /dev/fuse open, so the kernel does not fail them either.
+A thread that sends page notifications to the kernel (dwfs.kernel) blocks on pages that are being read. If the process
+is killed at that point, those reads are never answered. The thread keeps /dev/fuse open, so the kernel does not fail
+them either.
 """
 
 import ctypes
@@ -19,8 +20,11 @@ _MNT_FORCE: Final = 1
 
 
 def abort_if_killed(mount: MountPoint) -> None:
-    """Fail all requests of such a mount, as far as this user may; it stays mounted. Any other is left alone."""
-    with suppress(DwError, OSError):  # its process is gone, or it is not ours to end: unmounting says which
+    """Abort the FUSE connection if the mount's process is a zombie and this user has permission.
+
+    All pending requests fail, and the file system stays mounted. Any other mount is left untouched.
+    """
+    with suppress(DwError, OSError):  # the process is gone or belongs to another user; the unmount reports which
         asked = ask_mount(mount)
         if isinstance(asked, Silent) and state_of(asked.pid) == "Z":
             _abort(mount)
@@ -31,6 +35,6 @@ def _abort(mount: MountPoint) -> None:
     if switch.exists():
         switch.write_bytes(b"1")
         return
-    held = os.open(mount.path, os.O_PATH | os.O_CLOEXEC)  # of a mount that is busy, a forced unmount only aborts
+    held = os.open(mount.path, os.O_PATH | os.O_CLOEXEC)  # keep the mount busy, so that the forced unmount only aborts
     ctypes.CDLL(None).umount2(os.fsencode(mount.path), _MNT_FORCE)
     os.close(held)

@@ -1,4 +1,4 @@
-"""What a mount did between two looks at it, as `dwfs top` shows it. Pure."""
+"""Mount activity between two diagnostic snapshots, as shown by `dwfs top`. Pure."""
 
 from collections.abc import Iterator, Sequence
 
@@ -8,33 +8,33 @@ from dwd.model.shown import shown_text
 from dwd.model.units import MIB
 from dwfs.slowness import Look
 
-_ROWS_MAX = 10  # of operations, and of processes
+_ROWS_MAX = 10  # per table: operations and processes
 
 
 class Rate(msgspec.Struct, frozen=True):
-    """Of one kind of operation, or of one process."""
+    """Request rate and latency of one operation type or one process."""
 
     name: str
     each_second: float
-    milliseconds: float  # that one of them took
-    waiting: float  # seconds in each second; more than one: several waited at once
+    milliseconds: float  # mean latency
+    waiting: float  # seconds waited per second; above 1 when requests wait concurrently
     pid: int = 0
 
 
 class Activity(msgspec.Struct, frozen=True):
-    """Of one mount; the busiest first."""
+    """Activity of one mount. Operations and processes are sorted busiest first."""
 
     each_second: float
     read_each_second: float  # bytes
     written_each_second: float
-    unstored: int  # bytes that wait in the mount to be stored
-    cores: float  # that the mount's process used
+    unstored: int  # dirty bytes not yet stored
+    cores: float  # CPU cores used by the mount process
     operations: tuple[Rate, ...]
     processes: tuple[Rate, ...]
 
 
 def activity_between(before: Look, now: Look) -> Activity:
-    """The second look must be of the same mount, and later."""
+    """Compute the activity between two snapshots of the same mount; `now` must be the later one."""
     seconds = now.clock - before.clock
     earlier = {one.operation: (sum(one.counts), one.seconds) for one in before.operations}
     operations = [
@@ -69,11 +69,10 @@ def _busiest(rates: Sequence[Rate]) -> tuple[Rate, ...]:
 
 
 def lines_of(one: Activity) -> Iterator[str]:
-    """For people."""
+    """Yield the activity as human-readable lines."""
     yield (
-        f"{one.each_second:.0f} operations/s, read {one.read_each_second / MIB:.1f} MiB/s, "
-        f"written {one.written_each_second / MIB:.1f} MiB/s, {one.unstored / MIB:.1f} MiB to be stored, "
-        f"{one.cores:.0%} of a core"
+        f"{one.each_second:.0f} operations/s, read {one.read_each_second / MIB:.1f} MiB/s, written "
+        f"{one.written_each_second / MIB:.1f} MiB/s, {one.unstored / MIB:.1f} MiB dirty, {one.cores:.0%} CPU"
     )
     for title, rates in (("operation", one.operations), ("process", one.processes)):
         if rates:
@@ -82,5 +81,5 @@ def lines_of(one: Activity) -> Iterator[str]:
 
 
 def _row(one: Rate) -> str:
-    name = f"{one.name or 'ended'} ({one.pid})" if one.pid else one.name or "the kernel itself"
+    name = f"{one.name or 'ended'} ({one.pid})" if one.pid else one.name or "kernel"
     return f"{name:<28.28}{one.each_second:>12.1f}{one.milliseconds:>10.2f}{one.waiting:>10.0%}"

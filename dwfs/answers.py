@@ -1,4 +1,4 @@
-"""What an answer of the daemon means here: the reply that was expected, or the failure that it reports."""
+"""Interpretation of daemon replies: the expected reply type, or the error that the daemon reports."""
 
 import errno
 from typing import Final, TypeVar
@@ -6,12 +6,12 @@ from typing import Final, TypeVar
 from dwd.model.errors import DwError, Fault, NamespaceRefusal, NoSpace
 from dwd.wire.messages import Failed, Reply
 
-ANEW_MAX: Final = 8  # times that one change is asked for anew; then its refusal stands
+ANEW_MAX: Final = 8  # retries of one mutation after EAGAIN, before the error is returned
 _Expected = TypeVar("_Expected", bound=Reply)
 
 
 class DaemonFault(Fault):
-    """The daemon reports a Fault of its own, with the errno that it chose."""
+    """A `Fault` reported by the daemon, with the errno that the daemon chose."""
 
     def __init__(self, code: str, number: int, message: str) -> None:
         super().__init__(f"{code}: {message}")
@@ -20,23 +20,23 @@ class DaemonFault(Fault):
 
 
 def expect(reply: Reply, kind: type[_Expected]) -> _Expected:
-    """The reply, as what it must be.
+    """Return the reply after checking that it has the expected type.
 
     Raises:
-        DaemonFault: it is another.
+        DaemonFault: the reply has another type.
     """
     if not isinstance(reply, kind):
-        raise DaemonFault("bad-reply", errno.EIO, f"{type(reply).__name__} where {kind.__name__} belongs")
+        raise DaemonFault("bad-reply", errno.EIO, f"expected a {kind.__name__} reply, got {type(reply).__name__}")
     return reply
 
 
 def is_to_be_asked_anew(error: DwError) -> bool:
-    """Whether a change was declined while its directory was closed among regions: it has not happened (ADR 37)."""
+    """Return whether a mutation was refused because its realm was frozen, so it can be retried (ADR 37)."""
     return isinstance(error, NamespaceRefusal) and error.number == errno.EAGAIN
 
 
 def failure_of(failed: Failed) -> DwError:
-    """What the daemon reports, as an exception."""
+    """Convert a `Failed` reply to an exception."""
     if failed.code == NoSpace.code:
         return NoSpace(failed.message)
     if failed.code == NamespaceRefusal.code:

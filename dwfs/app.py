@@ -1,8 +1,8 @@
-"""One mount, put together: the client, the engine, pyfuse3, and one nursery that owns every task.
+"""Wiring of one mount: the client, the engine, pyfuse3, and the nursery that owns every task.
 
-Ends in order, whether the kernel unmounts or a signal comes: no more requests, everything dirty sent
-and made durable, the session closed, the mount point free. A bug ends the process as it stands, and leaves
-the mount point dead (ENOTCONN): programs that go on must not find the folder beneath instead.
+Shutdown is the same after an unmount and after a signal: stop taking requests, flush all dirty data and make it
+durable, close the session, and release the mount point. A bug terminates the process immediately and leaves the mount
+point dead (ENOTCONN), so that running programs do not fall through to the underlying directory.
 """
 
 import gc
@@ -53,14 +53,14 @@ from dwfs.watch import Watch
 
 _SESSION_BYTES: Final = 16
 _READ_AHEAD_KB: Final = 4096
-_LAST_FLUSH_S_MAX: Final = 300.0  # then what is unsent is lost, and the log says so
+_LAST_FLUSH_S_MAX: Final = 300.0  # after this, unsent data is lost and the loss is logged
 
 log = logging.getLogger(__name__)
 
 
 @attrs.frozen
 class Parts:
-    """What app.run() starts and stops."""
+    """The components that `run` starts and stops."""
 
     client: Client
     engine: Engine
@@ -72,7 +72,7 @@ class Parts:
 
 
 def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Parts:
-    """Introduce the parts to each other."""
+    """Create the components of a mount and connect them."""
     watch = Watch()
     listener = Listener(Coherence(Leases(boot_clock)), References(), drop_pages)
     TRACER.own_rate = options.trace_rate
@@ -97,7 +97,7 @@ def _client_options(mountpoint: Path, volume: VolumeOptions, options: MountOptio
 
 
 def _interrupter(client: Client, patience: Patience, handles: Handles, mountpoint: Path) -> Interrupter:
-    """It looks twice a second, so it also knows when this process comes late."""
+    """Create the interrupter. It polls twice a second, so it also measures scheduler lag."""
     LATELY.handles = handles
     lateness = Lateness(LATELY, lambda: client.daemon, turns_of)
     heirs = partial(given_up, mountpoint=mountpoint)
@@ -109,20 +109,21 @@ def _interrupter(client: Client, patience: Patience, handles: Handles, mountpoin
 async def run(
     mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...]], None]
 ) -> str:
-    """Mount, serve until unmounted or told to stop, and leave nothing unsent. `ready` hears what is wrong with it.
+    """Mount, serve until unmounted or signaled to stop, then flush all dirty data.
 
-    Returns what was lost and nobody has heard of, as a sentence; empty: nothing.
+    `ready` is called with the volume's warnings once the mount is serving. Returns a description of any data loss that
+    no application was told about, or an empty string.
 
     Raises:
-        DwError: it cannot be mounted.
+        DwError: the file system cannot be mounted.
     """
     parts = build(mountpoint, volume, options)
-    gc.freeze()  # what is there by now stays: the collector need not look at all of it time and again
+    gc.freeze()  # existing objects are long-lived: exclude them from garbage collection
     async with trio.open_nursery() as nursery:
         welcome: Welcome = await nursery.start(parts.client.run)
         await parts.engine.start(nursery)
         problems = welcome.problems
-        if options.cache_dir is not None:  # before the kernel mounts: so its file never lies on this very mount
+        if options.cache_dir is not None:  # before mounting, so the cache file is never on this mount
             problems += await nursery.start(parts.engine.disk.run, options.cache_dir)
         nursery.start_soon(parts.interrupter.run)
         nursery.start_soon(parts.reporter.run)
@@ -132,7 +133,7 @@ async def run(
             relay = _mount(mountpoint, volume, options, parts)
             await _serve(mountpoint, parts, partial(ready, problems), signals)
         if relay is not None:
-            relay.end()  # told to stop before INIT came to libfuse
+            relay.end()  # in case of a stop before INIT reached libfuse
         loss = await _finish(parts)
         pyfuse3.close(unmount=True)
         nursery.cancel_scope.cancel()
@@ -143,7 +144,7 @@ def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts
     try:
         pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.data))
     except RuntimeError as error:
-        raise Fault(f"the kernel did not mount {mountpoint}: {error}; the log has what fusermount3 said") from error
+        raise Fault(f"cannot mount {mountpoint}: {error}; see the log for the output of fusermount3") from error
     return unmasking.install(polling.install(parts.watch))
 
 
@@ -156,7 +157,7 @@ async def _serve(mountpoint: Path, parts: Parts, ready: Callable[[], None], sign
 
 
 async def _stop_at_signal(signals: AsyncIterator[int]) -> None:
-    """At the first one, also if it came while the kernel was mounting."""
+    """Stop at the first signal, including one that arrived while mounting."""
     number = await anext(signals)
     log.info("stopping: %s", signal.Signals(number).name)
     await NOTICES.end()
@@ -179,15 +180,15 @@ async def _announce(mountpoint: Path, parts: Parts, ready: Callable[[], None]) -
 
 
 def _raise_read_ahead(device: str) -> None:
-    """The kernel asks for 128 KiB at a time unless told otherwise; only root may tell."""
+    """Raise the kernel's read-ahead from its default of 128 KiB. Only root may do so."""
     try:
         Path(f"/sys/class/bdi/{device}/read_ahead_kb").write_text(f"{_READ_AHEAD_KB}\n", encoding="ascii")
     except OSError as error:
-        log.info("read-ahead stays as it is: %s", error)
+        log.info("cannot raise kernel read-ahead: %s", error)
 
 
 async def _finish(parts: Parts) -> str:
-    """No request comes any more: send what is dirty, make it durable, say goodbye. Returns as run() does."""
+    """Flush dirty data, make it durable and close the session. Returns the same value as `run`."""
     is_durable = False
     with trio.move_on_after(_LAST_FLUSH_S_MAX):
         try:
@@ -198,9 +199,9 @@ async def _finish(parts: Parts) -> str:
             await parts.reporter.tell_spans()
             await parts.client.call(Goodbye())
         except DwError as error:
-            log.error("the last of the data may not be durable: %s", error)  # noqa: TRY400  a Fault needs no traceback
+            log.error("the most recent writes may not be durable: %s", error)  # noqa: TRY400  a Fault needs no traceback
     if parts.engine.dirty.unstored_bytes:
         log.error("%d bytes could not be sent to the daemon and are lost", parts.engine.dirty.unstored_bytes)
     if lost := parts.engine.flusher.lost_files():
-        return f"what was written to {lost} of its files could not be stored, and is lost"
-    return "" if is_durable else "its daemon did not confirm that the last changes are safe"
+        return f"data written to {lost} of its files could not be stored and is lost"
+    return "" if is_durable else "the daemon did not confirm that the most recent changes are durable"

@@ -1,8 +1,8 @@
-"""Asks mounts of this machine, and their daemons, why they are slow. Blocking; no file system of ours is touched.
+"""Blocking client for the diagnostics of local mounts and their daemons. It never accesses a dwfs mount.
 
-Rules: nothing waits for ever, for what is asked may be what hangs: a mount has _MOUNT_S to answer and a daemon
-_DAEMON_S, and that one does not is an answer, too. That is for the whole answer, which has a greatest length: root asks
-mounts of other users, and those can run a program of their own there.
+Every wait has a timeout, because the process being queried may be the one that hangs: _MOUNT_S for a mount and
+_DAEMON_S for a daemon. A timeout is itself a result. The timeout covers the whole reply, and the reply size is limited,
+because root queries the mounts of other users, who could run their own program in place of the mount.
 """
 
 import os
@@ -39,48 +39,55 @@ from dwfs.slowness import Look, Question, address_of, decode_look
 
 _MOUNT_S: Final = 3.0
 _DAEMON_S: Final = 2.0
-_LINKS_MAX: Final = 40  # as the kernel follows
-_LOOK_BYTES_MAX: Final = 8 * MIB  # refuse; what a mount remembers is about 1 MiB
-_SLOW_MAX: Final = 4096  # operations that are judged, the newest: twice what a mount remembers
-_GAPS_MAX: Final = 512  # likewise; to judge takes time in proportion to both
+_LINKS_MAX: Final = 40  # the kernel's limit on symbolic links
+_LOOK_BYTES_MAX: Final = 8 * MIB  # larger replies are rejected; a mount's history is about 1 MiB
+_SLOW_MAX: Final = 4096  # newest operations analyzed: twice what a mount keeps
+_GAPS_MAX: Final = 512  # likewise; analysis time is proportional to both limits
 _PIECE_BYTES: Final = 256 * KIB
-_STATES: Final = {"T": ", which is stopped", "t": ", which a debugger holds", "D": ", which waits for a disk"}
+_STATES: Final = {
+    "T": ", which is stopped",
+    "t": ", which is stopped by a debugger",
+    "D": ", which is waiting for disk I/O",
+}
 
 _Answer = TypeVar("_Answer")
 
 
 class NotAsked(Fault):
-    """A mount cannot be asked."""
+    """A mount cannot be queried."""
 
     code = "mount-not-asked"
 
 
 @attrs.frozen
 class Silent:
-    """A mount that does not answer."""
+    """A mount that did not reply before the timeout."""
 
     pid: int
 
 
 def mounts_of(where: str | None) -> tuple[MountPoint, ...]:
-    """The one that a path lies on; None: all of this machine, as far as this process sees them.
+    """Return the mount that contains a path or, for None, all dwfs mounts visible to this process.
 
     Raises:
-        NotMounted: there is none.
+        NotMounted: there is no such mount.
     """
     if where is not None:
         return (located(where)[0],)
-    found = {mount.device: mount for mount in list_mounts() if mount.type == "fuse.dwfs"}  # at two places: asked once
+    # one entry per device, even if mounted twice
+    found = {mount.device: mount for mount in list_mounts() if mount.type == "fuse.dwfs"}
     if not found:
-        raise NotMounted("nothing of ours is mounted on this machine")
+        raise NotMounted("no dwfs file system is mounted on this machine")
     return tuple(found.values())
 
 
 def located(where: str) -> tuple[MountPoint, tuple[bytes, ...]]:
-    """The mount that a path lies on, and the way there from its root. It is not looked into: it may hang.
+    """Return the mount that contains a path, and the path's components relative to the mount's root.
+
+    The mount itself is not accessed, because it may hang.
 
     Raises:
-        NotMounted: it lies on none of ours.
+        NotMounted: the path is not on a dwfs mount.
     """
     path: Path | None = Path(os.path.abspath(where))
     for _ in range(_LINKS_MAX):
@@ -90,11 +97,11 @@ def located(where: str) -> tuple[MountPoint, tuple[bytes, ...]]:
         if found is not None:
             return found
         path = _followed(path)
-    raise NotMounted(f"{where}: it lies on no mount of ours; `findmnt -t fuse.dwfs` lists them")
+    raise NotMounted(f"{where}: not on a dwfs mount; `findmnt -t fuse.dwfs` lists the mounts")
 
 
 def _followed(path: Path) -> Path | None:
-    """With the first link in it followed, which is on no mount of ours, for the path is not; None: there is none."""
+    """Resolve the first symbolic link in a path that is not on a dwfs mount; None if there is no link."""
     for part in (*reversed(path.parents), path):
         with suppress(OSError):
             return Path(os.path.normpath(part.parent / os.readlink(part) / path.relative_to(part)))
@@ -110,13 +117,13 @@ def _mount_over(path: Path) -> tuple[MountPoint, tuple[bytes, ...]] | None:
 
 
 def of_each(mounts: Sequence[MountPoint], ask: Callable[[MountPoint], _Answer]) -> tuple[_Answer, ...]:
-    """What is found out of each mount; one that cannot be asked is left out beside others.
+    """Call `ask` for each mount and return the results, skipping mounts that cannot be queried.
 
     Raises:
-        DwError: no mount can be asked.
+        DwError: none of the mounts can be queried.
     """
     found: list[_Answer] = []
-    failure: DwError = NotMounted("no mount is meant")
+    failure: DwError = NotMounted("no mount was selected")
     for mount in mounts:
         try:
             found.append(ask(mount))
@@ -128,19 +135,19 @@ def of_each(mounts: Sequence[MountPoint], ask: Callable[[MountPoint], _Answer]) 
 
 
 def shown_mountpoint(mount: MountPoint) -> str:
-    """Where it is mounted, for people."""
+    """Return the mount point, escaped for display."""
     return shown_name(os.fsencode(mount.path))
 
 
 def ask_mount(mount: MountPoint, path: tuple[bytes, ...] = ()) -> Look | Silent:
-    """What it knows of itself.
+    """Request a diagnostic snapshot from a mount; return `Silent` on timeout.
 
     Raises:
-        NotPermitted: it is another user's.
-        NotAsked: nobody listens, or somebody else does, or what comes is no answer.
+        NotPermitted: the mount belongs to another user.
+        NotAsked: nothing is listening, another user's process is listening, or the reply is invalid.
     """
     if os.getuid() not in {0, mount.user}:
-        raise NotPermitted(f"{mount.path}: only root and the user who mounted it may ask")
+        raise NotPermitted(f"{mount.path}: only root and the user who mounted it may query this mount")
     pid, until = 0, monotonic() + _MOUNT_S
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as asking:
         asking.settimeout(_MOUNT_S)
@@ -149,24 +156,24 @@ def ask_mount(mount: MountPoint, path: tuple[bytes, ...] = ()) -> Look | Silent:
             peer = peer_of(asking)
             pid = peer.pid
             if peer.user != mount.user:
-                raise NotAsked(f"{mount.path}: process {pid} of another user answers in its place")
+                raise NotAsked(f"{mount.path}: the diagnostics socket is held by process {pid} of another user")
             asking.sendall(msgspec.msgpack.encode(Question(path)))
             asking.shutdown(socket.SHUT_WR)
             answer = _answer_of(asking, until)
         except (TimeoutError, BlockingIOError):
             return Silent(pid)
         except OSError as error:
-            raise NotAsked(f"{mount.path}: the mount cannot be asked: {error.strerror}") from error
+            raise NotAsked(f"{mount.path}: cannot query the mount: {error.strerror}") from error
     if len(answer) > _LOOK_BYTES_MAX:
-        raise NotAsked(f"{mount.path}: the mount's answer is longer than {_LOOK_BYTES_MAX} bytes")
+        raise NotAsked(f"{mount.path}: the mount's reply is longer than {_LOOK_BYTES_MAX} bytes")
     try:
         return decode_look(answer)
     except BadRequest as error:
-        raise NotAsked(f"{mount.path}: the mount's answer cannot be read: {error}") from error
+        raise NotAsked(f"{mount.path}: cannot decode the mount's reply: {error}") from error
 
 
 def evidence_of(asked: Look | Silent, last_s: float) -> Evidence:
-    """What the mount and its daemon say of the last so many seconds."""
+    """Combine a mount's snapshot with its daemon's delays over the last `last_s` seconds."""
     if isinstance(asked, Silent):
         return Evidence(0.0, None, mount=shown_process(asked.pid))
     report = ask_daemon(Path(os.fsdecode(asked.data)), last_s)
@@ -179,7 +186,7 @@ def evidence_of(asked: Look | Silent, last_s: float) -> Evidence:
 
 
 def _newest(look: Look) -> Look:
-    """No more than a mount of ours says: a stranger's could keep us judging for days."""
+    """Truncate an oversized snapshot: one from an untrusted process could take days to analyze."""
     return msgspec.structs.replace(
         look,
         slow=look.slow[-_SLOW_MAX:],
@@ -190,7 +197,10 @@ def _newest(look: Look) -> Look:
 
 
 def ask_daemon(data: Path, last_s: float) -> DelaysReport | None:
-    """What kept it waiting; nothing if there is none, or it may not be asked; None: it does not answer."""
+    """Return the daemon's recent delays, or None on timeout.
+
+    The report is empty if there is no daemon or the caller may not query it.
+    """
     nothing = DelaysReport(clock=0.0, complete_since=0.0, delays=())
     body = encode_call(DELAYS, DelaysRequest(last=last_s))
     until = monotonic() + _DAEMON_S
@@ -200,14 +210,14 @@ def ask_daemon(data: Path, last_s: float) -> DelaysReport | None:
             connect_at(asking, data / SOCKET_NAME)
             asking.sendall(encode_header(1, len(body), 0) + body)
             return _report(asking, until) or nothing
-    except (TimeoutError, BlockingIOError):  # the second: so many wait to be accepted that no more may
+    except (TimeoutError, BlockingIOError):  # BlockingIOError: the listen backlog is full
         return None
     except (OSError, BadRequest):
         return nothing
 
 
 def _report(asking: socket.socket, until: float) -> DelaysReport | None:
-    """None: the daemon is older than the question, or ended."""
+    """Read the reply; return None if the daemon does not support the request or has exited."""
     reader = FrameReader(body_max=ANSWER_BYTES_MAX, payload_max=0)
     while count := _in_time(asking, until).recv_into(reader.space()):
         for frame in reader.received(count):
@@ -222,12 +232,12 @@ def _report(asking: socket.socket, until: float) -> DelaysReport | None:
 
 
 def shown_process(pid: int) -> str:
-    """A process, with what keeps it if that can be seen."""
+    """Describe a process, including why it is blocked if that is known."""
     return f"process {pid}{_STATES.get(state_of(pid), '')}"
 
 
 def state_of(pid: int) -> str:
-    """The letter by which /proc says what a process does; empty: it is not to be seen."""
+    """Return a process's state letter from /proc, or an empty string if the process is not visible."""
     try:
         return Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()[0]
     except OSError:
@@ -235,7 +245,7 @@ def state_of(pid: int) -> str:
 
 
 def _answer_of(asking: socket.socket, until: float) -> bytes:
-    """All of it, or one byte more than it may have. Raises OSError."""
+    """Read the whole reply, or one byte more than the size limit. Raises OSError."""
     answer = bytearray()
     while piece := _in_time(asking, until).recv(min(_PIECE_BYTES, _LOOK_BYTES_MAX + 1 - len(answer))):
         answer += piece
@@ -243,7 +253,7 @@ def _answer_of(asking: socket.socket, until: float) -> bytes:
 
 
 def _in_time(asking: socket.socket, until: float) -> socket.socket:
-    """What waits for it next waits no longer than that. Raises TimeoutError: it is over."""
+    """Set the socket's timeout to the time left before `until`. Raises TimeoutError if none is left."""
     left = until - monotonic()
     if left <= 0:
         raise TimeoutError

@@ -1,6 +1,7 @@
-"""A mount in the background: this program again, in a session of its own, writing to DATA/dwfs.log.
+"""Background mounts: runs this program again in a new session, logging to DATA/dwfs.log.
 
-Returns when the kernel shows the mount and its root answers; else says what the mount process said.
+The caller returns once the kernel lists the mount and its root responds. Otherwise it reports the error of the mount
+process.
 """
 
 import contextlib
@@ -21,30 +22,33 @@ from dwfs.mounts import find_mount
 from dwfs.starting import Started, environment
 
 LOG_NAME: Final = "dwfs.log"
-_LOG_BYTES_MAX: Final = 8 * MIB  # a longer one is put aside at a start, over the one put aside before
+_LOG_BYTES_MAX: Final = 8 * MIB  # a larger log is rotated at startup, replacing the previous rotated log
 _START_S_MAX: Final = 90.0
-_END_S_MAX: Final = 5.0  # of a process that has said why it cannot mount
+_END_S_MAX: Final = 5.0  # wait for the process to exit after it has reported a failure
 _TAIL_BYTES: Final = 2048
 _PIPE_BYTES: Final = 65_536
 
 
 class MountFailed(Fault):
-    """The mount process could not mount; it says why."""
+    """The mount process failed to mount; the message gives its reason."""
 
     code = "mount-failed"
 
     def __init__(self, message: str, code: str = "mount-failed", *, fault: bool = True, quoted: str = "") -> None:
-        """`quoted`: lines of a log. Only they are lines of their own: a path in the message can forge none."""
+        """Build the message; `quoted` holds log lines to append.
+
+        Only those start new lines, so a path in the message cannot forge one.
+        """
         super().__init__("\n  | ".join(map(shown_text, [message, *filter(None, quoted.split("\n"))])))
         self.reported = code
         self.fault = fault
 
 
 def mount_in_background(mountpoint: Path, data: Path, arguments: list[str]) -> Started:
-    """Start `dwfs mount --foreground` with these arguments; what it says once it serves.
+    """Start `dwfs mount --foreground` with these arguments and return its startup report.
 
     Raises:
-        DwError: it does not come to that.
+        DwError: the mount did not start.
     """
     log = data / LOG_NAME
     log_is_new, data_is_new = not log.exists(), not data.exists()
@@ -57,11 +61,11 @@ def mount_in_background(mountpoint: Path, data: Path, arguments: list[str]) -> S
         started = _wait(pipe, process, log, log_start)
     if started.error:
         with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(_END_S_MAX)  # who tries again at once must not meet it
+            process.wait(_END_S_MAX)  # an immediate retry must not find the old process
         if log_is_new and not started.fault:
-            log.unlink(missing_ok=True)  # what it says is told here, and the folder may be anybody's
+            log.unlink(missing_ok=True)  # the error is reported here, and the directory may not be a data directory
             if data_is_new:
-                with contextlib.suppress(OSError):  # another has begun a volume in it
+                with contextlib.suppress(OSError):  # another process has started a volume in it
                     data.rmdir()
         raise MountFailed(started.error, started.code, fault=started.fault)
     _check_mounted(mountpoint, log)
@@ -79,13 +83,13 @@ def _spawn(log: Path, sending: int, arguments: list[str]) -> tuple["subprocess.P
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                cwd="/",  # it must not keep a mount busy
+                cwd="/",  # do not keep any mount busy
                 env=environment(),
                 pass_fds=(sending,),
                 start_new_session=True,
             )
     except OSError as error:
-        raise BadConfig(f"{log}: cannot be made: {error.strerror}") from error
+        raise BadConfig(f"{log}: cannot create the log file: {error.strerror}") from error
     return process, start
 
 
@@ -104,7 +108,9 @@ def _wait(pipe: IO[bytes], process: "subprocess.Popen[bytes]", log: Path, log_st
     if not ready:
         raise MountFailed(f"the mount process {process.pid} is not ready after {_START_S_MAX:.0f} s; see {log}")
     code = process.wait(max(1.0, deadline - time.monotonic()))
-    raise MountFailed(f"the mount process ended with {code}; {log} ends with:", quoted=_tail(log, log_start))
+    raise MountFailed(
+        f"the mount process exited with status {code}; last lines of {log}:", quoted=_tail(log, log_start)
+    )
 
 
 def _tail(log: Path, start: int) -> str:
@@ -118,11 +124,11 @@ def _check_mounted(mountpoint: Path, log: Path) -> None:
     try:
         os.stat(mountpoint)
     except OSError as error:
-        raise MountFailed(f"{mountpoint} is mounted but does not answer: {error.strerror}; see {log}") from error
+        raise MountFailed(f"{mountpoint} is mounted but does not respond: {error.strerror}; see {log}") from error
     if find_mount(mountpoint) is None:
         raise MountFailed(f"{mountpoint} was unmounted as soon as it was mounted; see {log}")
 
 
 def is_fault(error: DwError) -> bool:
-    """Whether trying again may help, as far as the mount process knows."""
+    """Return whether a retry may succeed, according to the mount process."""
     return error.fault if isinstance(error, MountFailed) else isinstance(error, Fault)

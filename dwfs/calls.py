@@ -1,7 +1,7 @@
-"""Calls that have no answer yet: by the number on the wire, with their deadlines, in the order of their sending.
+"""The table of outstanding calls, keyed by correlation id and kept in send order, with their deadlines.
 
-The watermark of mutations is here too: `answered` tells the daemon which outcomes it need not keep. Who
-waits parks its task in the call, and is woken by the answer, or by giving up.
+The table also maintains the mutation watermark: `Calls.answered` tells the daemon which outcomes it may discard. A
+waiting task parks on its call and is woken by the reply or when the call is abandoned.
 """
 
 import math
@@ -20,38 +20,38 @@ from dwfs.answers import failure_of
 from dwfs.lately import LATELY
 from dwfs.silence import Silence
 
-EARLY_MAX: Final = 256  # unanswered mutations; with more, who is told Logged waits for his answer all the same
+EARLY_MAX: Final = 256  # outstanding mutations; beyond this, early acknowledgments are ignored
 
 
 class Call(msgspec.Struct, eq=False):
-    """A request without an answer yet."""
+    """A request to the daemon and, once it completes, its result."""
 
     correlation: int
     request: Request
     buffers: list[bytes | memoryview]
     since: float
     deadline: float
-    answers: int  # that had come from the daemon when it was made
+    answers: int  # replies received from the daemon before this call was made
     task: trio.lowlevel.Task | None = None
-    heard: "Callable[[Call], None] | None" = None  # called with it when it is over
+    heard: "Callable[[Call], None] | None" = None  # completion callback
     reply: Reply | None = None
     payload: memoryview = memoryview(b"")
     failure: DwError | None = None
 
     @property
     def is_over(self) -> bool:
-        """Whether there is an answer, or a failure in its place."""
+        """Whether the call has a reply or has failed."""
         return self.reply is not None or self.failure is not None
 
     def when_over(self, heard: "Callable[[Call], None]") -> None:
-        """Call this with it then; it must not wait."""
+        """Call `heard` when the call completes, or now if it has. The callback must not block."""
         if self.is_over:
             heard(self)
         else:
             self.heard = heard
 
     def result(self) -> Reply:
-        """The answer; raises the failure."""
+        """Return the reply, or raise the call's error."""
         if self.failure is not None:
             raise self.failure
         assert self.reply is not None
@@ -59,7 +59,7 @@ class Call(msgspec.Struct, eq=False):
 
 
 class Calls:
-    """The table."""
+    """The outstanding calls of one session."""
 
     def __init__(self, silence: Silence) -> None:
         self._silence = silence
@@ -68,15 +68,15 @@ class Calls:
         self._mutations: dict[RequestNumber, Callable[[], None] | None] = {}  # unanswered, in order
         self._correlation = 0
         self.next_request = RequestNumber(1)
-        self.early_words = 0  # that were passed on
+        self.early_words = 0  # early acknowledgments delivered
 
     def daemon_left(self, now: float) -> None:
-        """From now on there is no connection."""
+        """Record that the connection was lost."""
         self._silence.daemon_left(now)
         LATELY.daemon_left()
 
     def daemon_came(self) -> None:
-        """There is a connection."""
+        """Record that a connection was established."""
         self._silence.daemon_came()
         LATELY.daemon_came()
 
@@ -84,32 +84,35 @@ class Calls:
         return len(self._calls)
 
     def number(self, logged: Callable[[], None] | None = None) -> RequestNumber:
-        """The number of the next mutation, which from now on is unanswered. `logged`: who wants its early word."""
+        """Allocate the next mutation's request number. `logged` is called on its early acknowledgment."""
         number = self.next_request
         self.next_request = RequestNumber(number + 1)
         self._mutations[number] = logged
         return number
 
     def logged(self, request: RequestNumber) -> None:
-        """The leader has a mutation on its disk. It stays unanswered, and is sent again like any other."""
+        """Deliver an early acknowledgment: the mutation is on the leader's disk.
+
+        The mutation stays outstanding and is resent after a reconnect like any other.
+        """
         logged = self._mutations.get(request)
         if logged is not None and len(self._mutations) <= EARLY_MAX:
             self.early_words += 1
             logged()
 
     def answered(self) -> RequestNumber:
-        """All requests up to this one have been answered."""
+        """Return the watermark: the request number up to which all mutations have been answered."""
         return RequestNumber(next(iter(self._mutations), self.next_request) - 1)
 
     @property
     def next_correlation(self) -> int:
-        """The number of the call that is added next."""
+        """The correlation id that the next call will get."""
         return self._correlation + 1
 
     def add(
         self, request: Request, payload: Sequence[bytes | memoryview], *, patient: bool, context: bytes = b""
     ) -> Call:
-        """Register a request; a patient one has no deadline. `context`: of the trace that it belongs to."""
+        """Register a request. A `patient` call has no deadline; `context` is its trace context."""
         self._correlation += 1
         body = encode_traced(request, context) if context else encode_message(request)
         header = encode_header(self._correlation, len(body), sum(map(len, payload)))
@@ -120,13 +123,13 @@ class Calls:
         return call
 
     def say_plainly(self) -> None:
-        """The daemon that came knows of no traces, and would hang up on who tells it of one."""
+        """Strip trace contexts from outstanding calls, for a daemon that would disconnect on receiving one."""
         for call in self._calls.values():
             body = encode_message(call.request)
             call.buffers[0] = encode_header(call.correlation, len(body), sum(map(len, call.buffers[1:]))) + body
 
     async def wait(self, call: Call) -> None:
-        """Park until the call is answered or given up. Who is cancelled meanwhile has left the table."""
+        """Park until the call is answered or abandoned. Cancellation removes the call from the table."""
 
         def abort(_: Callable[[], object]) -> trio.lowlevel.Abort:
             call.task = None
@@ -141,7 +144,7 @@ class Calls:
             LATELY.waited(task, began, type(call.request).__name__)
 
     def answer(self, correlation: int, reply: Reply, payload: memoryview) -> bool:
-        """Deliver; False when nobody waits for it any more."""
+        """Deliver a reply; return False if the call is no longer outstanding."""
         self._silence.answered()
         call = self.forget(correlation)
         if call is None:
@@ -153,30 +156,30 @@ class Calls:
         return True
 
     def question(self, correlation: int) -> Request | None:
-        """What was asked under a number; None: nobody waits for it any more."""
+        """Return the request with this correlation id, or None if it is no longer outstanding."""
         call = self._calls.get(correlation)
         return None if call is None else call.request
 
     def unanswered(self) -> list[Call]:
-        """All, in the order in which they were sent."""
+        """Return all outstanding calls in send order."""
         return list(self._calls.values())
 
     def overdue(self, now: float) -> list[Call]:
-        """Those whose time is up."""
+        """Return the calls whose deadline has passed, and report them to the timeout policy."""
         late = [call for call in self._calls.values() if call.deadline <= now]
         for call in late:
             self._silence.gave_up(call.answers, call.deadline - call.since)
         return late
 
     def give_up(self, call: Call, failure: DwError) -> None:
-        """Wake who waits, with a failure."""
+        """Fail a call and wake its waiter."""
         if self.forget(call.correlation) is None:
             return
         call.failure = failure
         _tell(call)
 
     def forget(self, correlation: int) -> Call | None:
-        """Take a call out of the table."""
+        """Remove a call from the table and return it."""
         call = self._calls.pop(correlation, None)
         if call is not None and isinstance(call.request, Mutate | Store):
             del self._mutations[call.request.request]

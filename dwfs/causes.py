@@ -1,4 +1,4 @@
-"""What can make a mount slow, and for each cause the sentence with its figures, and what to do. Pure."""
+"""The causes of a slow mount, each with a description and a remedy. Pure."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Literal, TypeAlias
@@ -11,17 +11,17 @@ from dwd.wire.reports_delays import Delay, Place
 from dwfs.slowness import Listing
 from dwfs.spans import Span, Spans
 
-Awaited: TypeAlias = Literal["brick", "log", "region", "node", "recall"]  # what a daemon can tell that it waited for
+Awaited: TypeAlias = Literal["brick", "log", "region", "node", "recall"]  # the waits that a daemon can report
 Cause: TypeAlias = Awaited | Literal["buffer", "directory", "cpu", "queue", "dwfs", "dwd", "away"]
-Said: TypeAlias = tuple[str, str]  # what it is, and what to do
+Said: TypeAlias = tuple[str, str]  # description and remedy
 
 
 @attrs.frozen
 class Facts:
-    """What the sentences take their figures from."""
+    """The measurements quoted in the descriptions."""
 
     delays: Sequence[Delay]
-    silent_daemon: str  # its process, if it does not answer
+    silent_daemon: str  # the daemon's process, if it is not responding
     starved_s: float
     unstored_bytes: int
     listing: Listing | None  # the longest
@@ -29,7 +29,7 @@ class Facts:
 
 @attrs.frozen
 class _Waited:
-    """What was waited for longest of its kind; what several waited for at once counts once."""
+    """Waits for the slowest subject of one kind. Overlapping waits count once."""
 
     subject: str
     times: Sequence[float]
@@ -41,11 +41,11 @@ class _Waited:
         if len(times) == 1:
             return f" (once, {seconds_shown(times[0])})"
         middle, most = seconds_shown(times[len(times) // 2]), seconds_shown(times[-1])
-        return f" ({len(times)} times, {middle} in the middle, {most} at most)"
+        return f" ({len(times)} times, median {middle}, maximum {most})"
 
 
 def seconds_shown(seconds: float) -> str:
-    """With a unit that fits."""
+    """Format a duration in milliseconds or seconds."""
     return f"{1000 * seconds:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
 
 
@@ -60,80 +60,92 @@ def _longest(facts: Facts, place: Place) -> _Waited:
 
 def _brick(facts: Facts) -> Said:
     waited = _longest(facts, "brick")
-    remedy = f"`dwd brick ls` says which disk that is: look at it; `dwd brick drain {waited.subject}` empties the brick"
-    return f"brick {waited.subject} is slow{waited}", f"{remedy} while it works"
+    remedy = f"find its disk with `dwd brick ls` and check it; `dwd brick drain {waited.subject}` empties the brick"
+    return f"brick {waited.subject} is slow{waited}", f"{remedy} while it still works"
 
 
 def _log(facts: Facts) -> Said:
-    text = f"the disk of the daemon's log takes long to sync{_longest(facts, 'log')}"
-    return text, "put the data folder on a quicker disk, or keep other work off this one"
+    text = f"the disk that holds the daemon's log is slow to sync{_longest(facts, 'log')}"
+    return text, "move the data directory to a faster disk, or move other workloads off this one"
 
 
 def _region(facts: Facts) -> Said:
     waited = _longest(facts, "region")
-    text = f"changes wait for region {shown_text(waited.subject)}, which answers late or not at all{waited}"
+    text = f"changes are waiting for region {shown_text(waited.subject)}, which is slow or unreachable{waited}"
     return (
         text,
-        "`dwd region status` shows its link; if that region is lost, `dwd region promote` lets this one take over",
+        "check the link with `dwd region status`; if that region is lost, fail over here with `dwd region promote`",
     )
 
 
 def _node(facts: Facts) -> Said:
     waited = _longest(facts, "node")
     if not waited.subject:
-        return f"no node of the cluster led{waited}", "`dwd node ls` shows who is missing: most nodes must be up"
-    text = f"node {waited.subject} of the cluster, or the network to it, answers late{waited}"
-    return text, "`dwd node ls` shows how nodes stand; look at that one's disk, load and link"
+        return (
+            f"the cluster had no leader{waited}",
+            "`dwd node ls` shows which nodes are offline; a majority must be up",
+        )
+    text = f"node {waited.subject}, or the network to it, is slow{waited}"
+    return text, "`dwd node ls` shows the state of each node; check that node's disk, load and network"
 
 
 def _recall(facts: Facts) -> Said:
     waited = _longest(facts, "recall")
-    text = f"the right to cache had to be taken back from {shown_text(waited.subject)}{waited}"
-    return text, "let each mount work in directories of its own, and leave a second one mounted; see that it answers"
+    text = f"caching rights had to be recalled from {shown_text(waited.subject)}{waited}"
+    return text, (
+        "give each mount its own directories, keep a second mount mounted rather than remounting it, and check that "
+        "it responds"
+    )
 
 
 def _buffer(facts: Facts) -> Said:
-    left = f" ({facts.unstored_bytes / MIB:.0f} MiB wait now)"
+    left = f" ({facts.unstored_bytes / MIB:.0f} MiB dirty now)"
     text = (
-        f"more was written than the bricks take, so the mount's write buffer was full{left}{_longest(facts, 'brick')}"
+        "the bricks could not keep up with writes, so the mount's write buffer was "
+        f"full{left}{_longest(facts, 'brick')}"
     )
-    return text, "bricks on more or quicker disks take more: `dwd brick add`; `dwfs top` shows who writes"
+    return text, "add bricks on more or faster disks with `dwd brick add`; `dwfs top` shows which processes are writing"
 
 
 def _directory(facts: Facts) -> Said:
-    assert facts.listing is not None, "time was put down to a listing"
+    assert facts.listing is not None, "time was attributed to a listing"
     one = facts.listing
     who = f" by {shown_text(one.program) or 'process'} ({one.pid})" if one.pid else ""
     text = (
         f"a large directory was listed{who}: inode {one.number}, {one.entries:,} entries, {seconds_shown(one.seconds)}"
     )
-    return text, "spread its files over directories; `ls -U` and `find` begin to print at once, and do not sort"
+    return text, (
+        "spread its files over several directories; `ls -U` and `find` do not sort, so they start printing immediately"
+    )
 
 
 def _cpu(facts: Facts) -> Said:
-    text = f"there was no core for the mount or its daemon, for {seconds_shown(facts.starved_s)} in all"
-    return text, "see with `top` what else wants the processors; `nice` it, or move it to another machine"
+    text = f"the mount or its daemon was starved of CPU for {seconds_shown(facts.starved_s)} in total"
+    return text, "use `top` to find what else is using the CPUs; `nice` it or move it to another machine"
 
 
 def _queue(_: Facts) -> Said:
-    return "the mount's process was busy, and requests waited in the kernel's queue", _BUSY
+    return "the mount process was busy, and requests waited in the kernel's queue", _BUSY
 
 
 def _dwfs(_: Facts) -> Said:
-    return "the mount's own process took the time", _BUSY
+    return "the time was spent in the mount process", _BUSY
 
 
 def _dwd(facts: Facts) -> Said:
     if facts.silent_daemon:
-        return f"the daemon does not answer ({facts.silent_daemon})", "if it is stopped, `kill -CONT` its process"
-    return f"the daemon itself took the time{_longest(facts, 'loop')}", "`dwd top` shows what it does"
+        return (
+            f"the daemon is not responding ({facts.silent_daemon})",
+            "if its process is stopped, resume it with `kill -CONT`",
+        )
+    return f"the time was spent in the daemon{_longest(facts, 'loop')}", "`dwd top` shows what it is doing"
 
 
 def _away(_: Facts) -> Said:
-    return "there was no daemon to ask", "see why it ended: dwd.log in the data folder, `dwd health`"
+    return "the daemon was offline", "to find out why it exited, see dwd.log in the data directory and run `dwd health`"
 
 
-_BUSY: Final = "`dwfs top` shows who asks for most, and for what"
+_BUSY: Final = "`dwfs top` shows the busiest processes and operations"
 TEXTS: Final[Mapping[Cause, Callable[[Facts], Said]]] = {
     "brick": _brick,
     "log": _log,

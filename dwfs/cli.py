@@ -1,8 +1,8 @@
 """The command line: `dwfs mount`, `dwfs umount`, `dwfs why-slow`, `dwfs top`, `dwfs version`.
 
-Rules: a report goes to stdout, an error to stderr; with --json both are one object on stdout. Exit
-codes are stable (docs/OPERATIONS.md): scripts compare them. An error says what happened, to what, why, and
-what to do. Anything that is neither Refusal nor Fault is a bug: a trace, and 70.
+Results go to stdout and errors to stderr; with --json, either is a single object on stdout. Exit codes are stable,
+because scripts depend on them (docs/OPERATIONS.md). An error message gives the object, the cause and the next step. Any
+exception other than `Refusal` or `Fault` is a bug: it prints a traceback and exits with 70.
 """
 
 import argparse
@@ -37,24 +37,23 @@ from dwfs.unmounting import unmount
 from dwfs.why_slow import lines_of, subject_of, why_slow
 
 OK: Final = 0
-FOUND: Final = 1  # done, and something is to be said
+FOUND: Final = 1  # the command succeeded and found a problem
 USAGE: Final = 2
 REFUSED: Final = 3
 
 _EPILOG: Final = """\
 exit codes:
-  0   done
-  1   of why-slow: something is slow, and why
-  2   the command line cannot be understood
-  3   refused: as asked, it cannot be done; asking again gives the same answer
-  4   failed: something else failed us, and the message says what; trying again may help
-  70  a bug of ours: a trace is on stderr
+  0   success
+  1   why-slow found a cause of slowness
+  2   invalid command line
+  3   refused: the request cannot be carried out; retrying gives the same result
+  4   failed: the message gives the cause; retrying may help
+  70  internal error: a traceback is on stderr
 """
 _OPTIONS: Final = """\
-options of -o: ro, noatime, relatime (the default), strictatime, allow_other (the default for root), sync (every
-write and change is durable before it returns), timeout=SECONDS (how long to wait for a daemon that does not answer:
-30), fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), and dev, suid, exec, nodev, nosuid,
-noexec
+options for -o: ro, noatime, relatime (default), strictatime, allow_other (default for root), sync (every write and
+metadata change is durable before it returns), timeout=SECONDS (how long to wait for an unresponsive daemon; default
+30), fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), dev, suid, exec, nodev, nosuid, noexec
 """
 
 
@@ -62,7 +61,7 @@ class _Mounted(msgspec.Struct, frozen=True):
     mountpoint: str
     data: str
     pid: int
-    problems: tuple[str, ...]  # of the volume: it is mounted all the same
+    problems: tuple[str, ...]  # warnings about the volume, which did not prevent mounting
 
 
 class _Unmounted(msgspec.Struct, frozen=True):
@@ -74,20 +73,20 @@ class _Version(msgspec.Struct, frozen=True):
 
 
 class _Usage(BadConfig):
-    """The command line cannot be understood."""
+    """The command line is invalid."""
 
     code = "usage"
 
 
 class _Parser(argparse.ArgumentParser):
-    """Errors are ours to show, as JSON too."""
+    """An argument parser that raises its errors, so that they can also be printed as JSON."""
 
     def error(self, message: str) -> NoReturn:
         raise _Usage(f"{message}; see {self.prog} --help")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run a command; returns its exit code."""
+    """Run a command and return its exit code."""
     if argv is None:
         sys.excepthook = end_with_bug
     words = sys.argv[1:] if argv is None else list(argv)
@@ -103,61 +102,85 @@ def _parser() -> argparse.ArgumentParser:
     )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     _add_mount(commands)
-    umount = commands.add_parser("umount", help="unmount, when everything that was written is safe")
+    umount = commands.add_parser("umount", help="unmount and wait until all written data is durable")
     umount.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT")
-    umount.add_argument("--lazy", action="store_true", help="take it away although it is in use, and do not wait")
-    umount.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    umount.add_argument("--lazy", action="store_true", help="detach the mount even if it is in use, and do not wait")
+    umount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
     _add_why_slow(commands)
     _add_top(commands)
     version = commands.add_parser("version", help="show the version")
-    version.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    version.add_argument("--json", action="store_true", help="print one JSON object on stdout")
     return parser
 
 
 def _add_why_slow(commands: "argparse._SubParsersAction[_Parser]") -> None:
     why = commands.add_parser(
         "why-slow",
-        help="name what makes operations slow, with figures, and what to do about it",
-        epilog="exit code 1: something is slow; 0: nothing is",
+        help="explain why operations are slow and suggest a remedy",
+        epilog="exit code: 1 if something is slow, 0 otherwise",
     )
-    why.add_argument("where", nargs="?", metavar="PATH|PID", help="only what concerns it; default: every mount")
-    why.add_argument("--last", default="5m", metavar="TIME", help="look so far back: 90s, 5m, 2h (default 5m)")
-    why.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    why.add_argument(
+        "where",
+        nargs="?",
+        metavar="PATH|PID",
+        help="only operations on this path or by this process (default: all mounts)",
+    )
+    why.add_argument(
+        "--last", default="5m", metavar="TIME", help="how far back to look, such as 90s, 5m or 2h (default 5m)"
+    )
+    why.add_argument("--json", action="store_true", help="print one JSON object on stdout")
 
 
 def _add_top(commands: "argparse._SubParsersAction[_Parser]") -> None:
-    top = commands.add_parser("top", help="what mounts do, for whom, and what they wait for, live in a terminal")
-    top.add_argument("path", nargs="?", metavar="PATH", help="only the mount that it lies on; default: every mount")
-    top.add_argument("--json", action="store_true", help="one JSON object on stdout, of one second")
+    top = commands.add_parser("top", help="show live mount activity by operation and process")
+    top.add_argument(
+        "path", nargs="?", metavar="PATH", help="only the mount that contains this path (default: all mounts)"
+    )
+    top.add_argument("--json", action="store_true", help="sample for one second and print one JSON object on stdout")
 
 
 def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     mount = commands.add_parser(
         "mount",
-        help="mount; the volume and its daemon are made and started if they are not there",
+        help="mount a volume, creating it and starting its daemon if necessary",
         epilog=_OPTIONS + "\n" + _EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     mount.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT")
-    mount.add_argument("--data", type=Path, metavar="DIR", help=f"the volume's folder (default {default_data()})")
-    bricks = mount.add_mutually_exclusive_group()
-    bricks.add_argument("--bricks", type=int, metavar="N", help="of a new volume: so many, in the data folder (6)")
-    bricks.add_argument(
-        "--brick", type=Path, action="append", default=[], metavar="DIR", help="of a new volume: a brick; once for each"
-    )
-    mount.add_argument("--protection", metavar="P", help="of a new volume: None, Replica2, Replica3, 4+2, ... (4+2)")
-    mount.add_argument("--tier", metavar="T", help=f"of a new volume: {', '.join(Tier)}")
-    mount.add_argument("--availability", metavar="A", help=f"of a new volume: {', '.join(Availability)}")
     mount.add_argument(
-        "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, also of one device"
+        "--data", type=Path, metavar="DIR", help=f"the volume's data directory (default {default_data()})"
     )
-    mount.add_argument("--cache-memory", metavar="SIZE", help="keep so much of what was read in memory (96M)")
-    mount.add_argument("--cache-dir", type=Path, metavar="DIR", help="keep what was read on this disk, while mounted")
-    mount.add_argument("--cache-size", metavar="SIZE", help="so much of it (1G)")
+    bricks = mount.add_mutually_exclusive_group()
+    bricks.add_argument(
+        "--bricks", type=int, metavar="N", help="for a new volume: number of bricks in the data directory (default 6)"
+    )
+    bricks.add_argument(
+        "--brick",
+        type=Path,
+        action="append",
+        default=[],
+        metavar="DIR",
+        help="for a new volume: a brick directory; repeatable",
+    )
+    mount.add_argument(
+        "--protection", metavar="P", help="for a new volume: None, Replica2, Replica3, 4+2, ... (default 4+2)"
+    )
+    mount.add_argument("--tier", metavar="T", help=f"for a new volume: {', '.join(Tier)}")
+    mount.add_argument("--availability", metavar="A", help=f"for a new volume: {', '.join(Availability)}")
+    mount.add_argument(
+        "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, even if they share a device"
+    )
+    mount.add_argument("--cache-memory", metavar="SIZE", help="size of the in-memory read cache (default 96M)")
+    mount.add_argument(
+        "--cache-dir", type=Path, metavar="DIR", help="directory for a disk read cache, which lasts until unmount"
+    )
+    mount.add_argument("--cache-size", metavar="SIZE", help="size of the disk read cache (default 1G)")
     mount.add_argument("-o", dest="options", action="append", default=[], metavar="OPT,...", help="see below")
-    mount.add_argument("--foreground", action="store_true", help="do not return until it is unmounted; log to stderr")
+    mount.add_argument(
+        "--foreground", action="store_true", help="stay in the foreground until unmounted, and log to stderr"
+    )
     mount.add_argument("--ready-fd", type=int, help=argparse.SUPPRESS)
-    mount.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    mount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
 
 
 def _run(words: Sequence[str]) -> int:
@@ -194,7 +217,8 @@ def _mount(parsed: argparse.Namespace) -> int:
     volume = _volume(parsed)
     if parsed.foreground:
         with loading():
-            from dwfs.foreground import mount_in_foreground, telling  # noqa: PLC0415 - no other command needs all that
+            # only this command needs these imports
+            from dwfs.foreground import mount_in_foreground, telling  # noqa: PLC0415
 
         with telling(parsed.ready_fd):
             mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
@@ -213,11 +237,11 @@ def _volume(parsed: argparse.Namespace) -> VolumeOptions:
     if parsed.protection is not None:
         parse_protection(parsed.protection)
     if parsed.bricks is not None and parsed.bricks < 1:
-        raise BadConfig(f"--bricks {parsed.bricks}: at least 1")
+        raise BadConfig(f"--bricks {parsed.bricks}: must be at least 1")
     data = (parsed.data or default_data()).expanduser().resolve()
     bricks = tuple(path.expanduser().resolve() for path in parsed.brick)
     if parsed.metadata_mirrors is not None and parsed.metadata_mirrors < 0:
-        raise BadConfig(f"--metadata-mirrors {parsed.metadata_mirrors}: at least 0")
+        raise BadConfig(f"--metadata-mirrors {parsed.metadata_mirrors}: must be at least 0")
     return VolumeOptions(
         data,
         parsed.bricks,
@@ -230,7 +254,7 @@ def _volume(parsed: argparse.Namespace) -> VolumeOptions:
 
 
 def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Path) -> list[str]:
-    """The same command for the process in the background, which stands elsewhere."""
+    """Return the arguments for the background process, which has a different working directory."""
     arguments = ["--data", str(volume.data), *volume.shape()]
     for words in parsed.options:
         arguments += ["-o", words]
@@ -239,7 +263,7 @@ def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Pa
 
 
 def _cache_words(parsed: argparse.Namespace) -> list[tuple[str, str]]:
-    """Names and values as -o has them. The folder is not looked at: its disk may hang."""
+    """Return the cache flags as -o names and values, without accessing the directory: its disk may hang."""
     folder = parsed.cache_dir and str(parsed.cache_dir.expanduser().absolute())
     said = {"cache_memory": parsed.cache_memory, "cache_dir": folder, "cache_size": parsed.cache_size}
     return [(name, value) for name, value in said.items() if value is not None]
@@ -253,7 +277,7 @@ def _program_version() -> str:
     try:
         return importlib.metadata.version("datawarehouse-fs")
     except importlib.metadata.PackageNotFoundError:
-        return "0+not-installed"  # run from its source folder
+        return "0+not-installed"  # running from the source tree
 
 
 def _shown(path: Path) -> str:
@@ -276,7 +300,7 @@ def _show_error(error: DwError, *, as_json: bool) -> int:
         with written():
             print(failure_json(Failed(code, text, REMEDIES.get(code, ""), fault)))
     else:
-        with suppress(OSError):  # the exit code says it, too
+        with suppress(OSError):  # the exit code still reports the error
             print(f"dwfs: {text} [{code}]", file=sys.stderr)
     if isinstance(error, _Usage):
         return USAGE

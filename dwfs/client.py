@@ -1,12 +1,12 @@
-"""The wire: one connection to the daemon, kept alive; calls that wait a bounded time and are not lost.
+"""The daemon client: one persistent connection, with call timeouts and resending after a reconnect.
 
-A call is registered, sent, and parked until its reply, or its deadline, wakes it. When the connection
-is lost, run() reconnects (starting the embedded daemon if nobody listens), says Hello with the same
-session, and sends every unanswered request again, in order: the daemon's outcomes make a mutation
-happen once. Nobody but this file sees frames.
+A call is registered, sent, and parked until its reply or its deadline. If the connection is lost, `Client.run`
+reconnects (starting the embedded daemon if nothing is listening), sends `Hello` with the same session, and resends all
+outstanding requests in order. The daemon's stored outcomes ensure that each mutation is applied once. The layers above
+this module never see frames.
 
-A call without a deadline (`patient`) waits for as long as the daemon is away: background stores, whose
-bytes stay readable meanwhile.
+A `patient` call has no deadline and waits for as long as the daemon is offline. Background stores use this; their data
+stays readable in the meantime.
 """
 
 import logging
@@ -61,25 +61,25 @@ _EXPIRY_PERIOD_S: Final = 0.25
 _PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, Stirred)
 
 NamespaceOperation: TypeAlias = Mutation
-Early: TypeAlias = Callable[[], None] | None  # called if the daemon says Logged of a store; it must not wait
+Early: TypeAlias = Callable[[], None] | None  # called on a store's early acknowledgment (Logged); must not block
 
 log = logging.getLogger(__name__)
 
 
 class Observer(Protocol):
-    """Who hears what the daemon says besides the answers to calls. Called between checkpoints: must not wait."""
+    """Receiver of connection events and daemon notifications. Its methods must not block."""
 
     def holding(self) -> tuple[InodeNumber, ...]:
-        """The orphans to name in Hello."""
+        """Return the orphans to list in `Hello`."""
 
     def welcomed(self, welcome: Welcome) -> None:
-        """A connection is up."""
+        """Handle a new connection."""
 
     def pushed(self, push: News) -> None:
-        """The daemon says something unasked."""
+        """Handle a notification from the daemon."""
 
     def abandoned(self) -> None:
-        """A mutation was given up, and may have happened all the same: what is cached may be wrong."""
+        """Handle an abandoned mutation. It may still have been applied, so the caches may be stale."""
 
 
 @attrs.frozen(eq=False)
@@ -92,7 +92,7 @@ class _Line:
 
 
 class Client:
-    """The mount's side of the wire."""
+    """The mount's client for the daemon protocol."""
 
     def __init__(self, options: ClientOptions, observer: Observer, watch: Watch) -> None:
         self._path = options.path
@@ -100,31 +100,31 @@ class Client:
         self._watch = watch
         self._answers = SpinPolicy()
         self._lasting = LastingAnswers()
-        self.silence = Silence(options.timeout)  # of the daemon
+        self.silence = Silence(options.timeout)  # timeout policy
         self._calls = Calls(self.silence)
         self._connector = Connector(options, self._greeting)
         self._session = options.session
         self._line: _Line | None = None
-        self.connections = 0  # made since the start
-        self.leaves_whiteouts = False  # the daemon does
-        self.seed_of_hashes: int | None = None  # if it tells those of a directory
-        self.measure_s = 0.0  # how often the daemon wants to hear what this mount counts
+        self.connections = 0  # connections made so far
+        self.leaves_whiteouts = False  # whether the daemon supports whiteouts
+        self.seed_of_hashes: int | None = None  # None unless the daemon supports ReadHashes
+        self.measure_s = 0.0  # how often the daemon wants this mount's metrics
 
     @property
     def daemon(self) -> int:
-        """The process at the other end; 0: there is none, or it is in another pid namespace."""
+        """The daemon's pid, or 0 if it is disconnected or in another pid namespace."""
         return 0 if self._line is None else peer_of(self._line.socket).pid
 
     @property
     def waiting(self) -> int:
-        """Calls without an answer yet."""
+        """The number of outstanding calls."""
         return len(self._calls)
 
     async def run(self, task_status: trio.TaskStatus[Welcome] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the connection up; started() with the first Welcome.
+        """Maintain the connection; pass the first `Welcome` to `task_status.started`.
 
         Raises:
-            DwError: the first connection cannot be made; later ones are tried for ever.
+            DwError: the first connection failed. Reconnects are retried indefinitely.
         """
         self._calls.daemon_left(trio.current_time())
         async with trio.open_nursery() as nursery:
@@ -138,22 +138,22 @@ class Client:
                 self._observer.welcomed(connection.welcome)
 
     def waits(self) -> Iterable[Wait]:
-        """Calls that a task waits for, and how to end them before their time."""
+        """Yield an interruptible `Wait` for each call that has a waiting task."""
         for call in self._calls.unanswered():
             if call.task is not None:
-                failure = Interrupted(f"interrupted while the daemon at {self._path} did not answer")
+                failure = Interrupted(f"interrupted while waiting for the daemon at {self._path}")
                 yield Wait(call.task, call.since, partial(self._give_up, call, failure), type(call.request).__name__)
 
     async def call(
         self, request: Request, payload: Sequence[bytes | memoryview] = (), *, patient: bool = False
     ) -> Reply:
-        """Ask, and wait for the answer.
+        """Send a request and wait for the reply.
 
         Raises:
-            Refusal: the daemon declines.
-            Unreachable: there was no answer within the bound.
-            Interrupted: who waits for it has a signal.
-            DaemonFault: the daemon failed.
+            Refusal: the daemon refused the request.
+            Unreachable: no reply arrived before the timeout.
+            Interrupted: the requesting process has a pending signal.
+            DaemonFault: the daemon reported a fault.
         """
         lasting = self._lasting.recall(request)
         if lasting is not None and self._is_up_to_date():
@@ -161,17 +161,17 @@ class Client:
         return (await self._perform(request, payload, patient=patient)).result()
 
     def _is_up_to_date(self) -> bool:
-        """Whether the daemon has answered all, and has said nothing since; one that has ended has said that."""
+        """Return whether no call is outstanding and the socket has no unread input, including EOF."""
         return self._line is not None and not len(self._calls) and not self._watch.look().daemon
 
     async def read(self, number: InodeNumber, offset: int, length: int) -> memoryview:
-        """Ask for bytes of a file; fewer only at its end. Raises as call()."""
+        """Read a range of a file; the result is short only at end of file. Raises the same as `call`."""
         call = await self._perform(Read(number, offset, length), (), patient=False)
         call.result()
         return call.payload
 
     async def mutate(self, operation: NamespaceOperation) -> Done:
-        """Change the namespace. Raises as call()."""
+        """Apply a namespace mutation, retrying if its realm is frozen. Raises the same as `call`."""
         tries = 0
         while True:
             request = Mutate(self._calls.number(), self._calls.answered(), operation)
@@ -184,13 +184,14 @@ class Client:
 
     @property
     def is_connected(self) -> bool:
-        """Whether a daemon is there to be told."""
+        """Whether the client is connected to a daemon."""
         return self._line is not None
 
     def tell(self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None]) -> None:
-        """Change the namespace, behind all that was asked so far, and go on.
+        """Send a mutation after all earlier requests, without waiting for the reply.
 
-        `heard` is called with the answer, however long the daemon is away; it comes in the order of the changes.
+        `heard` is called on completion, however long the daemon is offline. Callbacks run in the order of the
+        mutations.
         """
         request = Mutate(self._calls.number(), self._calls.answered(), operation, stamp)
         call = self._calls.add(request, (), patient=True)
@@ -204,9 +205,9 @@ class Client:
     async def store(
         self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early = None
     ) -> Stored:
-        """Store bytes, for as long as it takes to reach the daemon. Raises as call(), but never Unreachable."""
+        """Store file data, with no timeout. Raises the same as `call`, except `Unreachable`."""
         request = Store(self._calls.number(logged), self._calls.answered(), files, durable)
-        is_own = TRACER.is_on and KEPT.get() is None  # in the background: nobody's operation
+        is_own = TRACER.is_on and KEPT.get() is None  # a background store is traced as its own operation
         if is_own:
             TRACER.begin()
         began, failure = perf_counter(), ""
@@ -220,9 +221,9 @@ class Client:
                 TRACER.end("store", perf_counter() - began, failure)
 
     def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: Early = None) -> Call:
-        """Have a few bytes stored, and look for the answer for a moment, without giving way.
+        """Send a small inline store and poll briefly for the reply, without yielding.
 
-        Whoever finds none has to wait in stored(): nobody else keeps the bytes.
+        If no reply has arrived, the caller must wait in `stored`, because nothing else keeps the data.
         """
         call = self._begin(Store(self._calls.number(logged), self._calls.answered(), files, durable), patient=True)
         if self.answer_comes(call):
@@ -230,18 +231,18 @@ class Client:
         return call
 
     async def stored(self, call: Call) -> Stored:
-        """What became of begin_store(), however long that takes. Raises as store()."""
+        """Wait, with no timeout, for the result of `begin_store`. Raises the same as `store`."""
         if not call.is_over:
             await self._wait_parked(call)
             _keep(call)
         return expect(call.result(), Stored)
 
     def ask(self, request: Request) -> Call:
-        """Ask, and go on; answer_to() waits. It is no loss if nobody ever does."""
+        """Send a request without waiting. The caller may pass the call to `answer_to` or discard it."""
         return self._begin(request, patient=False)
 
     async def answer_to(self, call: Call) -> Reply:
-        """The answer to what was asked. Raises as call()."""
+        """Wait for the reply to a call made with `ask`. Raises the same as `call`."""
         if not call.is_over and not self.answer_comes(call):
             await self._wait_parked(call)
         return call.result()
@@ -281,7 +282,7 @@ class Client:
         self._answers.came_after(trio.current_time() - call.since)
 
     def answer_comes(self, call: Call) -> bool:
-        """Wait for the answer without giving way, while nothing else asks for attention."""
+        """Poll for a reply without yielding, until other work is ready; return whether it arrived."""
         words = self._calls.early_words
         while call.reply is None and self._line is not None and words == self._calls.early_words:
             ready = self._watch.wait(self._answers)
@@ -290,7 +291,7 @@ class Client:
         return call.reply is not None
 
     def _take_in(self, line: _Line) -> bool:
-        """Deliver what has come; False when the connection is over, which the receiving task then learns too."""
+        """Deliver pending input; return False if the connection has closed, as the receive task will also see."""
         try:
             return self._receive_ready(line)
         except BlockingIOError:
@@ -307,7 +308,7 @@ class Client:
             self._lose(line)
 
     def _lose(self, line: _Line) -> None:
-        """The connection is gone: calls wait for the next one."""
+        """Drop a lost connection. Outstanding calls wait for the next one."""
         if self._line is not line:
             return
         self._line = None
@@ -316,7 +317,7 @@ class Client:
         trio.lowlevel.notify_closing(line.socket)
 
     async def _serve(self, connection: Connection) -> None:
-        """Send again what is unanswered, then deliver answers until the connection is lost."""
+        """Resend outstanding requests, then deliver replies until the connection is lost."""
         line = _Line(connection.socket, connection.reader, Outbox(connection.socket))
         self._line = line
         self._lasting.clear()
@@ -360,7 +361,7 @@ class Client:
                 return
 
     def _receive_ready(self, line: _Line) -> bool:
-        """Take in what is there; False at the end of the stream. Raises BadRequest, OSError."""
+        """Read and deliver all available frames; return False at EOF. Raises BadRequest or OSError."""
         frames = size = 0
         while True:
             space = line.reader.space()
@@ -393,11 +394,11 @@ class Client:
             self._observer.pushed(push)
 
     async def _expire(self) -> None:
-        """Wake calls whose time is up: one look at all of them costs less than a timer for each."""
+        """Fail overdue calls periodically; one scan is cheaper than a timer per call."""
         while True:
             await trio.sleep(min(_EXPIRY_PERIOD_S, self.silence.grace))
             for call in self._calls.overdue(trio.current_time()):
-                self._give_up(call, Unreachable(f"the daemon at {self._path} did not answer within the bound"))
+                self._give_up(call, Unreachable(f"timed out waiting for the daemon at {self._path}"))
 
     def _refuse_all(self, mismatch: VolumeMismatch) -> None:
         for call in self._calls.unanswered():
@@ -413,12 +414,12 @@ class Client:
 
 
 def _is_bulk(call: Call) -> bool:
-    """Whether it brings a segment, which other tasks have to send before any answer can come."""
+    """Return whether the call has a segment payload, which other tasks must send before a reply can come."""
     return len(call.buffers) > 1
 
 
 def _keep(call: Call) -> None:
-    """Let the operation in hand, if it is traced, know of a call that is over."""
+    """Add a completed call to the current operation's trace, if there is one."""
     kept = TRACER.kept()
     if kept is not None:
         now = perf_counter()

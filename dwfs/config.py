@@ -1,6 +1,6 @@
-"""What a mount is started with: the options of -o, read into one frozen value.
+"""Mount configuration: the -o options, parsed into an immutable value.
 
-Rules: an option that is not known is refused, with its name; one that restricts is never dropped.
+An unknown option is rejected by name. A restricting option is never ignored.
 """
 
 import os
@@ -20,7 +20,7 @@ TIMEOUT_DEFAULT_S: Final = 30.0
 _TIMEOUT_MAX_S: Final = 3600.0
 _SUBTYPE: Final = "dwfs"
 _FOR_THE_KERNEL: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec", "dirsync"})
-_DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime"})  # so it is anyway
+_DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime"})  # always in effect
 _SWITCHES: Final = ("ro", "rw", "noatime", "relatime", "strictatime", "allow_other", "sync", "async")
 _VALUED: Final = (
     "timeout=SECONDS",
@@ -32,7 +32,7 @@ _VALUED: Final = (
 )
 _SIZE: Final = re.compile(r"([0-9]{1,15})(?:([KMGT])(?:iB)?)?", re.ASCII | re.IGNORECASE)
 _UNITS: Final = {"": 1, "K": KIB, "M": MIB, "G": GIB, "T": TIB}
-SOCKET_NAME: Final = "mount.sock"  # in the data folder
+SOCKET_NAME: Final = "mount.sock"  # in the data directory
 DATA_VARIABLE: Final = "DWFS_DATA"
 
 
@@ -41,21 +41,21 @@ class MountOptions:
     """The -o options."""
 
     read_only: bool = False
-    atime: bool = True  # by the relatime rule, unless strict
-    strict_atime: bool = False  # at every read that the kernel passes on
+    atime: bool = True  # relatime, unless strict_atime is set
+    strict_atime: bool = False  # update on every read that reaches the mount
     allow_other: bool = False
-    sync: bool = False  # every write and every change is durable before it returns
-    timeout: float = TIMEOUT_DEFAULT_S  # of waiting for a daemon that does not answer
+    sync: bool = False  # every write and metadata change is durable before it returns
+    timeout: float = TIMEOUT_DEFAULT_S  # seconds to wait for an unresponsive daemon
     fsname: str | None = None
-    trace_rate: float | None = None  # the share of operations that is traced; None: as the daemon says
-    cache_memory: int = CACHE_BYTES_MAX  # for blocks of files
-    cache_dir: Path | None = None  # None: there is no disk cache
+    trace_rate: float | None = None  # fraction of operations sampled; None uses the daemon's rate
+    cache_memory: int = CACHE_BYTES_MAX  # size of the block cache
+    cache_dir: Path | None = None  # None disables the disk cache
     cache_size: int = GIB
     kernel: tuple[str, ...] = ()
 
     def for_fuse(self, data: Path) -> set[str]:
-        """What libfuse is told. The source that df and mount show is the data folder, unless named."""
-        name = os.fsencode(self.fsname or data).decode("ascii", "backslashreplace")  # pyfuse3 takes nothing else
+        """Return the libfuse options. The source shown by df and mount defaults to the data directory."""
+        name = os.fsencode(self.fsname or data).decode("ascii", "backslashreplace")  # pyfuse3 accepts only ASCII
         name = name.replace("\\", "\\\\").replace(",", "\\,")
         options = {f"fsname={name}", f"subtype={_SUBTYPE}", "default_permissions", *self.kernel}
         if self.allow_other:
@@ -69,7 +69,7 @@ class MountOptions:
 
 @attrs.frozen
 class VolumeOptions:
-    """How a local volume is made, if it is not there: what `dwd serve` is told."""
+    """The options passed to `dwd serve` to create a local volume if none exists."""
 
     data: Path
     bricks: int | None = None
@@ -80,7 +80,7 @@ class VolumeOptions:
     availability: Availability | None = None
 
     def shape(self) -> list[str]:
-        """All but the data folder, as the arguments of `dwfs mount` and of `dwd serve` say it."""
+        """Return all options except the data directory, as arguments for `dwfs mount` or `dwd serve`."""
         arguments = [] if self.bricks is None else ["--bricks", str(self.bricks)]
         for path in self.brick_paths:
             arguments += ["--brick", str(path)]
@@ -96,23 +96,23 @@ class VolumeOptions:
 
 
 def default_data() -> Path:
-    """The data folder when none is named."""
+    """Return the default data directory."""
     named = os.environ.get(DATA_VARIABLE)
     return Path(named) if named else Path.home() / ".local/share/dwfs"
 
 
 def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
-    """Read the words of -o; of two that contradict each other the later holds. A mount by root is for every user.
+    """Parse -o options. Later options override earlier ones; allow_other is the default for root.
 
     Raises:
-        BadConfig: a word is unknown, or its value cannot be used.
+        BadConfig: an option is unknown or has an invalid value.
     """
     options, is_sized = MountOptions(allow_other=is_root), False
     for word in words:
         options = _with_cache_option(options, word) or _with_option(options, word)
         is_sized |= word.startswith("cache_size=")
     if is_sized and options.cache_dir is None:
-        raise BadConfig("mount option cache_size is of the disk cache: say where that is to be, with cache_dir=DIR")
+        raise BadConfig("mount option cache_size applies to the disk cache; set its location with cache_dir=DIR")
     return options
 
 
@@ -126,7 +126,7 @@ def _with_cache_option(options: MountOptions, word: str) -> MountOptions | None:
         case "cache_dir" if Path(value).is_absolute():
             return attrs.evolve(options, cache_dir=Path(value))
         case "cache_dir":
-            raise BadConfig(f"mount option cache_dir={value!r}: give a folder by its whole path, from /")
+            raise BadConfig(f"mount option cache_dir={value!r}: must be an absolute path")
         case _:
             return None
 
@@ -147,7 +147,7 @@ def _with_option(options: MountOptions, word: str) -> MountOptions:
     if switched is not None:
         return switched
     known = ", ".join(sorted({*_SWITCHES, *_FOR_THE_KERNEL, *_DEFAULTS, *_VALUED}))
-    raise BadConfig(f"mount option {word!r} is unknown; known are: {known}")
+    raise BadConfig(f"mount option {word!r} is unknown; valid options: {known}")
 
 
 def _switched(options: MountOptions, word: str) -> MountOptions | None:
@@ -170,7 +170,9 @@ def _timeout(text: str) -> float:
     except ValueError:
         seconds = 0.0
     if not 0 < seconds <= _TIMEOUT_MAX_S:
-        raise BadConfig(f"mount option timeout={text!r}: give seconds, more than 0 and at most {_TIMEOUT_MAX_S:.0f}")
+        raise BadConfig(
+            f"mount option timeout={text!r}: must be a number of seconds, more than 0 and at most {_TIMEOUT_MAX_S:.0f}"
+        )
     return seconds
 
 
@@ -178,7 +180,7 @@ def _size(name: str, text: str, least: int) -> int:
     found = _SIZE.fullmatch(text)
     size = int(found[1]) * _UNITS[(found[2] or "").upper()] if found else -1
     if not least <= size <= TIB:
-        raise BadConfig(f"mount option {name}={text!r}: give a size such as 512M or 10G, from {least // MIB}M to 1T")
+        raise BadConfig(f"mount option {name}={text!r}: must be a size such as 512M or 10G, from {least // MIB}M to 1T")
     return size
 
 
@@ -188,5 +190,5 @@ def _rate(text: str) -> float:
     except ValueError:
         rate = -1.0
     if not 0.0 <= rate <= 1.0:
-        raise BadConfig(f"mount option trace_rate={text!r}: give a share, from 0 to 1")
+        raise BadConfig(f"mount option trace_rate={text!r}: must be a fraction from 0 to 1")
     return rate

@@ -1,7 +1,7 @@
-"""How a connection to the daemon comes about: connect, start the daemon if nobody listens, Hello and Welcome.
+"""Connection setup: connect, start the daemon if nothing is listening, and exchange Hello and Welcome.
 
-A daemon of another volume is refused, for as long as the mount lives: what the kernel knows is of the first.
-A path that is longer than a socket's address may be goes through /proc/self/fd.
+A daemon that serves a different volume is rejected for the lifetime of the mount, because the kernel's state belongs to
+the first volume. A path too long for a socket address is reached through /proc/self/fd.
 """
 
 import logging
@@ -21,34 +21,34 @@ from dwd.wire.messages import PROTOCOL_VERSION, Failed, Hello, Welcome, decode_a
 from dwfs.answers import failure_of
 from dwfs.peers import connect_at
 
-_SOCKET_BUFFER_BYTES: Final = 4096 * KIB  # asked for; the system gives what net.core.wmem_max allows
+_SOCKET_BUFFER_BYTES: Final = 4096 * KIB  # requested size; capped by net.core.wmem_max
 _BACKOFF_MIN_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
-_OTHERS_START_S_MAX: Final = 30.0  # until a daemon listens that somebody else has started
+_OTHERS_START_S_MAX: Final = 30.0  # wait for a daemon started by another process to listen
 
 log = logging.getLogger(__name__)
 
 
 class DaemonBusy(Refusal):
-    """Nobody listens, and yet no daemon can be started: another serves the folder, or is about to."""
+    """Nothing is listening, but another daemon holds the data directory, so none can be started."""
 
     code = "data-busy"
 
 
 @attrs.frozen
 class ClientOptions:
-    """Whom to call, as whom, and how long to wait."""
+    """The daemon's address, the session identity and the call timeout."""
 
     path: Path  # of the daemon's socket
     session: SessionId
     label: str  # the mount point, for `dwd status`
-    timeout: float  # of a call
-    start_daemon: Callable[[], Awaitable[None]]  # when nobody listens
+    timeout: float  # seconds per call
+    start_daemon: Callable[[], Awaitable[None]]  # called when nothing is listening
 
 
 @attrs.frozen
 class Greeting:
-    """What Hello says that changes from connection to connection."""
+    """The fields of `Hello` that vary between connections."""
 
     next_request: RequestNumber
     holding: tuple[InodeNumber, ...]
@@ -56,16 +56,16 @@ class Greeting:
 
 @attrs.frozen
 class Connection:
-    """A connection that has been welcomed."""
+    """A connection that has completed the handshake."""
 
     socket: socket.socket
     reader: FrameReader
     welcome: Welcome
-    pushed: tuple[Frame, ...]  # what came right behind it
+    pushed: tuple[Frame, ...]  # frames received together with the Welcome
 
 
 class Connector:
-    """Makes connections, to one volume."""
+    """Factory for connections to the daemon of one volume."""
 
     def __init__(self, options: ClientOptions, greeting: Callable[[], Greeting]) -> None:
         self._options = options
@@ -74,16 +74,17 @@ class Connector:
         self._volume: VolumeId | None = None
 
     async def connect(self) -> Connection:
-        """Connect; start the daemon if nobody listens.
+        """Connect, starting the daemon if nothing is listening.
 
         Raises:
-            DwError: there is no daemon and none can be started, or it refuses us; VolumeMismatch: it is another's.
+            DwError: no daemon is running and none can be started, or the daemon refused the connection.
+            VolumeMismatch: the daemon serves a different volume.
         """
         made = self._try_connect()
         if made is None:
             made = await self._start()
         if made is None:
-            raise Unreachable(f"nobody listens on {self._path}; look into dwd.log beside it")
+            raise Unreachable(f"no daemon is listening on {self._path}; see dwd.log in the same directory")
         try:
             return await self._shake_hands(made)
         except BaseException:
@@ -91,32 +92,33 @@ class Connector:
             raise
 
     async def reconnect(self, mismatch: Callable[[VolumeMismatch], None]) -> Connection:
-        """Try until it works, with growing pauses; `mismatch` hears each time that it is another volume's daemon."""
+        """Connect, retrying with exponential backoff. `mismatch` is called on each `VolumeMismatch`."""
         pause = _BACKOFF_MIN_S
         while True:
             try:
                 return await self.connect()
             except DwError as error:
-                log.warning("no connection to %s yet: %s", self._path, error)
+                log.warning("cannot reconnect to %s yet: %s", self._path, error)
                 if isinstance(error, VolumeMismatch):
                     mismatch(error)
             await trio.sleep(pause)
             pause = min(2 * pause, _BACKOFF_MAX_S)
 
     async def _start(self) -> socket.socket | None:
-        """Start the daemon, and connect. Who is not the first to start it waits for the one who was."""
+        """Start the daemon and connect. If another process started it first, wait for that daemon."""
         try:
             await self._options.start_daemon()
         except DaemonBusy as busy:
             with trio.move_on_after(_OTHERS_START_S_MAX):
-                while (made := self._try_connect()) is None:  # noqa: ASYNC110 - it tells nobody when it listens
+                # there is no notification when it starts listening
+                while (made := self._try_connect()) is None:  # noqa: ASYNC110
                     await trio.sleep(_BACKOFF_MIN_S)
                 return made
             raise busy from None
         return self._try_connect()
 
     def _try_connect(self) -> socket.socket | None:
-        """A connection; None when nobody listens."""
+        """Return a connected socket, or None if nothing is listening."""
         made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
             made.setsockopt(socket.SOL_SOCKET, option, _SOCKET_BUFFER_BYTES)
@@ -131,7 +133,7 @@ class Connector:
         return made
 
     async def _shake_hands(self, made: socket.socket) -> Connection:
-        """Hello and Welcome."""
+        """Send `Hello` and wait for `Welcome`."""
         greeting = self._greeting()
         hello = Hello(
             PROTOCOL_VERSION,
@@ -150,10 +152,10 @@ class Connector:
                 await _send_all(made, encode_header(0, len(body), 0) + body)
                 first, *pushed = await _first_frames(made, reader)
         except (OSError, trio.TooSlowError) as error:
-            raise Unreachable(f"the daemon at {self._path} does not answer Hello") from error
+            raise Unreachable(f"the daemon at {self._path} did not reply to the handshake") from error
         welcome = self._welcome(first)
         if self._volume is not None and welcome.volume != self._volume:
-            raise VolumeMismatch(f"the daemon at {self._path} now serves another volume; unmount, and mount again")
+            raise VolumeMismatch(f"the daemon at {self._path} now serves a different volume; unmount and mount again")
         self._volume = welcome.volume
         return Connection(made, reader, welcome, tuple(pushed))
 
@@ -162,12 +164,12 @@ class Connector:
         if isinstance(answer, Failed):
             raise failure_of(answer)
         if not isinstance(answer, Welcome):
-            raise BadRequest(f"the daemon at {self._path} did not answer Hello with Welcome")
+            raise BadRequest(f"the daemon at {self._path} sent an unexpected reply to the handshake")
         return answer
 
 
 async def _first_frames(made: socket.socket, reader: FrameReader) -> list[Frame]:
-    """One frame at least."""
+    """Receive at least one frame."""
     frames: list[Frame] = []
     while not frames:
         await trio.lowlevel.wait_readable(made)
@@ -179,7 +181,7 @@ async def _first_frames(made: socket.socket, reader: FrameReader) -> list[Frame]
 
 
 async def _send_all(made: socket.socket, data: bytes) -> None:
-    """Hello names every orphan that is held: it may be longer than the socket takes at once."""
+    """Send all of `data`. `Hello` lists every held orphan, so it may exceed the socket buffer."""
     left = memoryview(data)
     while left:
         await trio.lowlevel.wait_writable(made)

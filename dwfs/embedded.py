@@ -1,7 +1,7 @@
-"""Starts the local daemon when nobody listens: the embedded default.
+"""Automatic startup of the local daemon when nothing is listening.
 
-`dwd serve --background` does the work; it returns once the daemon serves, and says why if it does not.
-The first start makes the volume if it is not there. A later one is a recovery.
+This runs `dwd serve --background`, which returns once the daemon is serving or reports why it is not. The first start
+creates the volume if necessary. Later starts only recover the existing volume.
 """
 
 import subprocess
@@ -17,7 +17,7 @@ from dwfs.config import VolumeOptions
 from dwfs.connecting import DaemonBusy
 from dwfs.starting import environment
 
-_START_S_MAX: Final = 60.0  # replaying a long log takes its time
+_START_S_MAX: Final = 60.0  # replaying a long log can be slow
 _SAID_BYTES_MAX: Final = 4096
 _REFUSED: Final = 3  # an exit code of dwd, see dwd --help
 
@@ -29,7 +29,7 @@ class DaemonNotStarted(Fault):
 
 
 class DaemonRefused(Refusal):
-    """The local daemon declines to serve this folder as asked; the text has its own code."""
+    """The local daemon refused to serve the data directory; the message includes its error code."""
 
     code = "daemon-refused"
 
@@ -45,17 +45,18 @@ class _SaidError(msgspec.Struct, frozen=True):
 
 
 class EmbeddedDaemon:
-    """How to start it."""
+    """Launcher for the local daemon."""
 
     def __init__(self, volume: VolumeOptions) -> None:
         self._volume = volume
         self._restart = False
 
     async def start(self) -> None:
-        """Start it, and return when it serves.
+        """Start the daemon and return once it is serving.
 
         Raises:
-            DaemonNotStarted, DaemonRefused: with what the daemon said. DaemonBusy: another has the folder.
+            DaemonNotStarted, DaemonRefused: with the daemon's error message.
+            DaemonBusy: another daemon holds the data directory.
         """
         command = [sys.executable, "-m", "dwd", "serve", "--background", "--json", *self._arguments()]
         try:
@@ -64,7 +65,7 @@ class EmbeddedDaemon:
                     command, capture_stdout=True, capture_stderr=True, check=False, cwd="/", env=environment()
                 )
         except trio.TooSlowError:
-            raise DaemonNotStarted(f"dwd serve did not come up within {_START_S_MAX:.0f} s") from None
+            raise DaemonNotStarted(f"dwd serve did not start within {_START_S_MAX:.0f} s") from None
         except OSError as error:
             raise DaemonNotStarted(f"dwd serve could not be run: {error.strerror}") from error
         if done.returncode:
@@ -72,15 +73,18 @@ class EmbeddedDaemon:
         self._restart = True
 
     def welcomed(self) -> None:
-        """A daemon serves us: the next start is a recovery."""
+        """Record that a daemon has served this mount, so that the next start is a recovery."""
         self._restart = True
 
     def _arguments(self) -> list[str]:
-        """A volume that exists knows its bricks and its protection, unless its data folder was lost meanwhile."""
+        """Return the arguments for `dwd serve`.
+
+        An existing volume knows its bricks and protection, unless its data directory has been lost.
+        """
         volume = self._volume
         arguments = ["--data", str(volume.data)]
         if self._restart:
-            arguments.append("--existing")  # its identity may vanish at this moment: no other volume may take its place
+            arguments.append("--existing")  # never create a new volume, even if the identity file disappears now
             if (volume.data / "identity").exists():
                 return arguments
         return arguments + volume.shape()
@@ -91,7 +95,7 @@ def _failure(done: "subprocess.CompletedProcess[bytes]") -> DaemonNotStarted | D
         said = msgspec.json.decode(done.stdout, type=_SaidError).error
     except UNDECODABLE:
         text = (done.stderr or done.stdout)[-_SAID_BYTES_MAX:].decode(errors="replace").strip()
-        return DaemonNotStarted(text or f"dwd serve ended with {done.returncode}")
+        return DaemonNotStarted(text or f"dwd serve exited with status {done.returncode}")
     text = f"dwd: {said.message} [{said.code}]; {said.remedy}"
     if done.returncode != _REFUSED:
         return DaemonNotStarted(text)

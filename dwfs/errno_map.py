@@ -1,6 +1,6 @@
-"""What is around every handler: failures become FUSEError, its time is measured and traced, its task is known by it.
+"""The wrapper around every FUSE handler: errno mapping, metrics, tracing and task inspection.
 
-Nobody else raises FUSEError.
+No other module raises FUSEError.
 """
 
 import errno
@@ -31,14 +31,14 @@ _Handler: TypeAlias = Callable[_Parameters, Coroutine[None, None, _Result]]
 _Arguments: TypeAlias = tuple[object, ...]
 
 _NUMBERED: Final = (NamespaceRefusal, DaemonFault)
-_ASKERS: Final[dict[str, Callable[[_Arguments], int]]] = {}  # by operation; in a closure each request would copy it
-_LINKS_MAX: Final = 16  # between a task of pyfuse3 and our handler there are five
+_ASKERS: Final[dict[str, Callable[[_Arguments], int]]] = {}  # by operation; in a closure, each request would copy it
+_LINKS_MAX: Final = 16  # there are five coroutines between a pyfuse3 task and the handler
 
 log = logging.getLogger(__name__)
 
 
 def errno_of(error: DwError) -> int:
-    """The errno that an application sees. What concerns the daemon and not the request is EIO."""
+    """Return the errno for an application. Errors about the daemon rather than the request become EIO."""
     if isinstance(error, _NUMBERED):
         return error.number or errno.EIO
     if isinstance(error, Interrupted):
@@ -47,16 +47,16 @@ def errno_of(error: DwError) -> int:
 
 
 def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, _Result]:
-    """Let a handler of pyfuse3 raise what the engine raises, and meter it: its name is the operation.
+    """Wrap a pyfuse3 handler to convert engine errors and to record metrics under the handler's name.
 
-    Every request passes here, so what is done for all of them is written out, and calls are left to the rare ones.
-    Between two requests the core has run other programs: each object touched here must be fetched anew (ADR 19).
+    Every request passes through here, so the common path is inlined and only rare cases make calls. Other programs run
+    on the core between requests, so each object touched here costs a CPU cache miss (ADR 19).
     """
     meter = METERS[handler.__name__]
     _ASKERS[meter.operation] = _asker_of(handler)
 
     @functools.wraps(handler)
-    async def answer(*args: object) -> _Result:  # pyfuse3 passes all by position
+    async def answer(*args: object) -> _Result:  # pyfuse3 passes only positional arguments
         if not meter.left:
             meter.begin_run(REQUESTS.last)
             began = perf_counter()
@@ -78,7 +78,7 @@ def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, 
 
 
 def _end(meter: Meter, arguments: _Arguments, began: float, error: DwError | None) -> None:
-    """A request is over that is not plain, or that began a run."""
+    """Record a finished request that missed the fast path or began a run."""
     took, kept, failure = perf_counter() - began, KEPT.get(), ""
     thread = _ASKERS[meter.operation](arguments)
     if error is None:
@@ -96,7 +96,10 @@ def _end(meter: Meter, arguments: _Arguments, began: float, error: DwError | Non
 
 
 def _asker_of(handler: _Handler[_Parameters, _Result]) -> Callable[[_Arguments], int]:
-    """Finds the thread behind a handler's arguments: the kernel names it, or it has opened the handle. 0: unknown."""
+    """Return a function that finds the requesting thread from a handler's arguments.
+
+    It uses the request context or else the opener of the handle, and returns 0 if the thread is unknown.
+    """
     names = inspect.signature(handler).parameters
     if "ctx" in names:
         return lambda args: cast("pyfuse3.RequestContext", args[-1]).pid
@@ -108,7 +111,7 @@ def _asker_of(handler: _Handler[_Parameters, _Result]) -> Callable[[_Arguments],
 def _told(
     operation: str, arguments: tuple[object, ...], thread: int, times: tuple[float, float], failure: str = ""
 ) -> Slow:
-    """An operation as it is kept; one without a context is about a handle."""
+    """Build the `Slow` record of an operation. A handler without a context takes a file handle."""
     number, name = 0, b""
     match arguments:
         case (_, int() as number, bytes() as name, *_, pyfuse3.RequestContext()):
@@ -123,7 +126,7 @@ def _told(
 
 
 def lasting(task: trio.lowlevel.Task) -> Slow | None:
-    """The operation in which a task waits; None: it answers no request."""
+    """Return the operation in which a task is waiting, or None if it is not handling a request."""
     frame = _frame_of(task)
     if frame is None:
         return None
@@ -133,7 +136,7 @@ def lasting(task: trio.lowlevel.Task) -> Slow | None:
 
 
 def arguments_of(task: trio.lowlevel.Task) -> tuple[object, ...]:
-    """What the handler in which a task waits was called with; nothing: the task answers no request."""
+    """Return the arguments of the handler in which a task is waiting; empty if there is none."""
     frame = _frame_of(task)
     arguments: tuple[object, ...] = () if frame is None else frame.f_locals["args"]
     return arguments
@@ -150,7 +153,7 @@ def _frame_of(task: trio.lowlevel.Task) -> FrameType | None:
 
 
 def _awaited(link: object) -> object:
-    """What a coroutine waits for. Those of Cython are wrapped, and only the collector of garbage is told what is in."""
+    """Return what a coroutine awaits. Cython wraps its coroutines and exposes them only to the GC."""
     if hasattr(link, "cr_await"):
         awaited: object = link.cr_await
         return awaited

@@ -1,4 +1,4 @@
-"""The mount process: runs the app until the mount ends, and tells whoever started it how that begins."""
+"""The mount process: runs the mount until it ends, and reports the startup result to its parent."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -21,12 +21,12 @@ from dwfs.mounts import claim, hold_lock
 from dwfs.preflight import unheeded
 from dwfs.starting import Started, warn
 
-_SETTINGS: Final = "dwd.toml"  # in the data folder
-_SETTINGS_BYTES_MAX: Final = MIB  # the daemon refuses a longer one
+_SETTINGS: Final = "dwd.toml"  # in the data directory
+_SETTINGS_BYTES_MAX: Final = MIB  # the daemon rejects a larger file
 
 
 class _Settings(msgspec.Struct, frozen=True):
-    """What a mount heeds of them."""
+    """The daemon settings that also apply to a mount."""
 
     log_format: LogFormat = "console"
 
@@ -34,10 +34,10 @@ class _Settings(msgspec.Struct, frozen=True):
 def mount_in_foreground(
     mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready_fd: int | None = None
 ) -> None:
-    """Mount, and serve until it is unmounted.
+    """Mount and serve until unmounted.
 
     Raises:
-        DwError: it cannot be mounted.
+        DwError: the file system cannot be mounted.
     """
     keep_freed_memory()
     start_logging(log_format_in(volume.data))
@@ -58,7 +58,7 @@ def mount_in_foreground(
 
 @contextmanager
 def telling(ready_fd: int | None) -> Iterator[None]:
-    """What keeps this process from mounting is told to whoever started it."""
+    """Report any `DwError` raised in the block to the parent process, then re-raise it."""
     try:
         yield
     except DwError as error:
@@ -67,7 +67,7 @@ def telling(ready_fd: int | None) -> Iterator[None]:
 
 
 def log_format_in(data: Path) -> LogFormat:
-    """As the daemon of the volume is told to log. What is wrong with its settings it says itself."""
+    """Return the log format configured for the volume's daemon. The daemon reports invalid settings."""
     try:
         with (data / _SETTINGS).open("rb") as file:
             return msgspec.toml.decode(file.read(_SETTINGS_BYTES_MAX), type=_Settings).log_format
@@ -78,7 +78,7 @@ def log_format_in(data: Path) -> LogFormat:
 def _run(
     mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...]], None]
 ) -> str:
-    """Trio wraps what tasks raise in groups; a Refusal or Fault is one error, said once. What is left is a bug."""
+    """Run the mount and unwrap a `Refusal` or `Fault` from trio's exception group. Anything else is a bug."""
     try:
         return trio.run(app.run, mountpoint, volume, options, ready)
     except BaseExceptionGroup as group:
@@ -102,4 +102,4 @@ def _tell(ready_fd: int | None, started: Started) -> None:
         os.write(ready_fd, msgspec.json.encode(started))
         os.close(ready_fd)
     except OSError:
-        return  # nobody waits any more, or it was told before
+        return  # the parent has stopped waiting or was already notified

@@ -1,10 +1,14 @@
-"""Open files and directories, by the number that the kernel has for each.
+"""Open files and directories, by FUSE file handle.
 
-A background store that failed is told by fsync, once to every handle that was open then, as the kernel's errseq does
-it. If fsync has told nobody, whoever opens the file next hears it there: one program may write, and another see to it
-that it is durable. The next write or close through each handle tells it earlier, once; that counts for nothing, for who
-ends with a descriptor that was handed down does not listen. Such a file is torn until fsync has told of it, or it is
-emptied: no rename puts it in the place of another.
+As with the kernel's errseq, fsync reports a failed background store once to every handle that was open at the time. If
+no fsync has reported it, the next opener of the file gets it from fsync, because one program may write and another make
+the data durable.
+
+The next write or close on each handle also returns the error once. That does not count as reporting it, because a
+process that exits with an inherited descriptor ignores the result.
+
+The file is *torn* until fsync reports the error or the file is truncated to zero. A rename never replaces another file
+with a torn one.
 """
 
 import os
@@ -20,7 +24,7 @@ from dwfs.calls import Call
 from dwfs.slowness import Listing
 
 _DURABLE_FLAGS: Final = os.O_SYNC | os.O_DSYNC
-_UNTOLD_MAX: Final = 10_000  # files that nobody has open; the oldest are forgotten
+_UNTOLD_MAX: Final = 10_000  # closed files with unreported errors; the oldest are dropped
 
 
 class FileHandle(msgspec.Struct, eq=False):
@@ -30,57 +34,57 @@ class FileHandle(msgspec.Struct, eq=False):
     append: bool
     writes: bool
     durable: bool  # every write is on stable storage before it returns
-    errors_seen: int  # of the file's, what fsync need not tell
-    errors_hinted: int  # what write and close need not
-    opener: int  # the process that opened it, as the kernel calls it here; 0: not known
+    errors_seen: int  # the file's error count that fsync need not report
+    errors_hinted: int  # the same for write and close
+    opener: int  # pid of the opener in this pid namespace; 0 if unknown
     spell: int  # Coherence.spell when it was opened
-    keeps_pages: bool  # that the kernel has of the file from before
-    uncapped: int = 1  # the spell in which the file was seen to have no capability; in the first the kernel looks
-    atime_due: bool = True  # the next read looks whether the access time changes
+    keeps_pages: bool  # the kernel may keep its previously cached pages
+    uncapped: int = 1  # the exclusive period in which the file had no capabilities; in the first, the kernel checks
+    atime_due: bool = True  # the next read checks whether to update atime
 
 
 class DirectoryHandle(msgspec.Struct, eq=False):
-    """One open directory, the page of it that was read last, and the next, asked for already."""
+    """One open directory, with its current page and the prefetch of the next."""
 
     number: InodeNumber
     opener: int
     page: DirectoryPage | None = None
     ahead: tuple[Asked, Call] | None = None
-    forgotten: int = 0  # times that the mount had forgotten all it knew when the page was asked for
-    sheds: int = 0  # times that it had forgotten some of it when the page was made
-    listing: Listing | None = None  # of a large one: what it takes
+    forgotten: int = 0  # count of full invalidations when the page was requested
+    sheds: int = 0  # count of inode cache evictions when the page was built
+    listing: Listing | None = None  # timing record, for a large directory
 
 
 class _OpenFile(msgspec.Struct, eq=False):
-    """What all handles of one file share."""
+    """State shared by all handles of one file."""
 
     handles: int = 0
     writers: int = 0
-    errors: int = 0  # rises with every failure
-    told: int = 0  # up to which of them fsync has told somebody
-    errno: int = 0  # of the last
+    errors: int = 0  # incremented on every failure
+    told: int = 0  # the error count that fsync has reported
+    errno: int = 0  # of the last failure
 
 
 _Handle = TypeVar("_Handle", FileHandle, DirectoryHandle)
 
 
 class Handles:
-    """The tables of both kinds."""
+    """The tables of file and directory handles."""
 
     def __init__(self) -> None:
         self._next = 1
-        self._closed: tuple[int, int] = (0, 0)  # the last handle that was, and who had opened it
+        self._closed: tuple[int, int] = (0, 0)  # the last handle closed, and its opener
         self._kept = KeptPages()
         self.refused = RefusedPages()
         self._files: dict[int, FileHandle] = {}
         self._directories: dict[int, DirectoryHandle] = {}
         self._open: dict[InodeNumber, _OpenFile] = {}
-        self._untold: dict[InodeNumber, int] = {}  # the errno of failures that are for who opens the file next
-        self.unheard: set[InodeNumber] = set()  # those of them that failed while closed, until an fsync tells
-        self.torn: dict[InodeNumber, int] = {}  # the errno; as many as are untold
+        self._untold: dict[InodeNumber, int] = {}  # errno to report to each file's next opener
+        self.unheard: set[InodeNumber] = set()  # files that failed while closed, until fsync reports it
+        self.torn: dict[InodeNumber, int] = {}  # errno by file; limited to _UNTOLD_MAX
 
     def open_file(self, number: InodeNumber, flags: int, *, durable: bool, opener: int = 0, spell: int = 0) -> int:
-        """Add an open file."""
+        """Add an open file and return its handle number."""
         shared = self._open.get(number)
         if shared is None:
             untold = self._untold.pop(number, 0)
@@ -101,7 +105,7 @@ class Handles:
         return self._add(self._files, handle)
 
     def file(self, fh: int) -> FileHandle:
-        """An open file."""
+        """Return an open file by handle number."""
         return self._files[fh]
 
     def close_file(self, fh: int) -> FileHandle:
@@ -118,24 +122,24 @@ class Handles:
         return handle
 
     def is_open(self, number: InodeNumber) -> bool:
-        """Whether a file is open."""
+        """Return whether a file is open."""
         return number in self._open
 
     def is_open_for_writing(self, number: InodeNumber) -> bool:
-        """Whether a file's bytes may change through a descriptor."""
+        """Return whether a file is open for writing."""
         shared = self._open.get(number)
         return shared is not None and shared.writers > 0
 
     def open_directory(self, number: InodeNumber, opener: int = 0) -> int:
-        """Add an open directory."""
+        """Add an open directory and return its handle number."""
         return self._add(self._directories, DirectoryHandle(number, opener))
 
     def directory(self, fh: int) -> DirectoryHandle:
-        """An open directory."""
+        """Return an open directory by handle number."""
         return self._directories[fh]
 
     def directories_of(self, number: InodeNumber) -> list[DirectoryHandle]:
-        """The handles of one directory."""
+        """Return all handles of one directory."""
         return [handle for handle in self._directories.values() if handle.number == number]
 
     def close_directory(self, fh: int) -> DirectoryHandle:
@@ -145,7 +149,7 @@ class Handles:
         return handle
 
     def opener(self, fh: int) -> int:
-        """Who opened a file or directory, also the one that has just been closed; 0: not known."""
+        """Return the pid that opened a handle, including the one just closed, or 0 if unknown."""
         handle = self._files.get(fh) or self._directories.get(fh)
         if handle is not None:
             return handle.opener
@@ -153,12 +157,12 @@ class Handles:
         return opener if fh == closed else 0
 
     def number_of(self, fh: int) -> int:
-        """The inode of a file or directory that is open; 0: it is not any more."""
+        """Return the inode number of a handle, or 0 if it is closed."""
         handle = self._files.get(fh) or self._directories.get(fh)
         return 0 if handle is None else handle.number
 
     def failed(self, number: InodeNumber, errno: int) -> bool:
-        """Bytes of a file could not be stored; False when nobody has it open who could hear of it now."""
+        """Record that a file's data could not be stored; return False if the file has no open handle."""
         self.refused.add(number)
         self.torn[number] = errno
         if len(self.torn) > _UNTOLD_MAX:
@@ -173,7 +177,7 @@ class Handles:
         return True
 
     def take_error(self, handle: FileHandle) -> int:
-        """For fsync: the errno of a failure that it has not told this handle, or 0."""
+        """Return the errno that fsync has yet to report on this handle, or 0, and mark it reported."""
         shared = self._open[handle.number]
         if handle.errors_seen == shared.errors:
             return 0
@@ -183,7 +187,7 @@ class Handles:
         return shared.errno
 
     def hint_error(self, handle: FileHandle) -> int:
-        """For write and close: the errno of a failure since it was opened that this handle has not heard of, or 0."""
+        """Return, once, the errno of a failure since this handle was opened, or 0. For write and close."""
         shared = self._open[handle.number]
         if handle.errors_hinted == shared.errors:
             return 0

@@ -1,12 +1,13 @@
-"""FUSE_INIT as bytes: the three bits of its answer that pyfuse3 has no word for.
+"""Patching of the FUSE_INIT reply to set three flags that pyfuse3 does not expose.
 
-Layout: linux/fuse.h, protocol 7, in the machine's byte order. Rule: only these are added, and only to what is
-beyond doubt the answer, without error, to an INIT that offers them.
+The layout is that of linux/fuse.h, protocol 7, in native byte order. Only these flags are added, and only to a message
+that is clearly the successful reply to an INIT that offers them.
 
-FUSE_DONT_MASK leaves the umask to us. Without FUSE_PARALLEL_DIROPS the kernel has one lookup or listing of a directory
-at a time. All others wait behind it where no signal reaches them, one bound after the other while the daemon is away.
-With FUSE_HANDLE_KILLPRIV_V2 it leaves setuid and setgid to us, who take them off at every write anyway, and does not
-ask before each write whether the file has capabilities: a quarter of all requests of a database.
+- FUSE_DONT_MASK leaves applying the umask to the file system.
+- FUSE_PARALLEL_DIROPS allows concurrent lookups and listings in one directory. Without it they queue uninterruptibly in
+  the kernel, and each waits a full timeout in turn while the daemon is offline.
+- FUSE_HANDLE_KILLPRIV_V2 leaves clearing setuid and setgid to dwfs, which does so on every write anyway. The kernel
+  then stops checking for capabilities before each write, which is a quarter of all requests of a database.
 """
 
 import struct
@@ -23,10 +24,7 @@ _ANSWER: Final = struct.Struct("=IiQ4I")  # fuse_out_header; the same four of fu
 
 
 def with_our_wishes(request: bytes, answer: bytes) -> bytes | None:
-    """The answer with which the kernel takes no umask from modes, and looks up names of a directory side by side.
-
-    None: it cannot be had by this one.
-    """
+    """Return the INIT reply with the extra flags set, or None if it cannot be patched."""
     if len(request) < _REQUEST.size or len(answer) < _ANSWER.size:
         return None
     _, opcode, asked, *_, asked_major, _, _, offered = _REQUEST.unpack_from(request)

@@ -1,10 +1,10 @@
-"""Signals interrupt waiting calls: a request that has waited for long ends with EINTR when who asked has a signal.
+"""Signal handling: a long-waiting request fails with EINTR if the requesting process has a pending signal.
 
-Who asked: the process that the kernel names with the request; of a request through a file handle, which names none,
-the one that opened it. If that one has no signal, another may have inherited the descriptor: who has is looked for more
-seldom, in a thread, for it takes a look at every process (heirs.py).
+The requester is the process that the kernel names in the request. A request on a file handle names none, so the
+handle's opener is used. If the opener has no signal, another process may have inherited the descriptor. Finding it
+requires scanning all processes (dwfs.heirs), so that is done less often and in a thread.
 
-Rule: what nobody waits for (stores in the background, reading ahead) is never interrupted.
+Background work, such as write-back and read-ahead, is never interrupted.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -18,13 +18,13 @@ from dwfs.handles import Handles
 from dwfs.heirs import Inherited
 from dwfs.patience import Wait
 
-LOOK_S: Final = 0.5  # between two looks, and so long a wait is nobody's business
-_HEIRS_S: Final = 1.0  # the same for heirs
-_HEIRS_SHARE: Final = 0.1  # of the time, at most, may be spent on looking for them
+LOOK_S: Final = 0.5  # polling interval; shorter waits are ignored
+_HEIRS_S: Final = 1.0  # the same for inherited descriptors
+_HEIRS_SHARE: Final = 0.1  # maximum fraction of time spent scanning for them
 
 
 class Interrupter:
-    """Looks at those who wait, twice a second."""
+    """The task that checks waiting requests for pending signals twice a second."""
 
     def __init__(
         self,
@@ -35,10 +35,13 @@ class Interrupter:
         heirs: Callable[[Collection[Inherited]], Collection[Inherited]],
         answers: Callable[[], int],
     ) -> None:
-        """`gives_up`: whether a process that has waited so long in silence has a signal.
+        """Create the interrupter from its callbacks.
 
-        `came` is told how late each look was. `heirs`: for which of these somebody waits who has a signal; it is called
-        in a thread. `answers`: how many have come from the daemon.
+        - `gives_up` returns whether a process should be interrupted after the given time without a daemon reply.
+        - `came` receives the scheduling delay of each poll.
+        - `heirs` returns the requests whose inherited descriptor is used by a process with a pending signal. It runs in
+          a thread.
+        - `answers` returns the number of replies received from the daemon.
         """
         self._sources = sources
         self._handles = handles
@@ -47,10 +50,10 @@ class Interrupter:
         self._heirs = heirs
         self._heirs_due = 0.0
         self._answers = answers
-        self._heard = 0, 0.0  # so many answers had come when we looked last and there were new ones
+        self._heard = 0, 0.0  # the reply count, and the time of the last poll at which it had changed
 
     async def run(self) -> None:
-        """Look, until cancelled."""
+        """Poll for pending signals until cancelled."""
         while True:
             due = trio.current_time() + LOOK_S
             await trio.sleep_until(due)
@@ -60,12 +63,12 @@ class Interrupter:
                 await self._look_for_heirs(inherited)
 
     def waits(self) -> Iterator[Wait]:
-        """All that wait now, of every source."""
+        """Yield the current waits of all sources."""
         for source in self._sources:
             yield from source()
 
     def _look(self, now: float) -> Mapping[Wait, Inherited]:
-        """Interrupt whom one can see to have a signal; those who may be somebody else than it seems."""
+        """Interrupt requesters with a pending signal; return the waits that may use an inherited descriptor."""
         inherited = {}
         if self._answers() != self._heard[0]:
             self._heard = self._answers(), now
@@ -88,10 +91,10 @@ class Interrupter:
         self._heirs_due = now + max(_HEIRS_S, (now - began) / _HEIRS_SHARE)
         for wait, request in inherited.items():
             if request in found:
-                wait.interrupt()  # which does nothing if it is over by now
+                wait.interrupt()  # does nothing if the wait has ended
 
     def _requester(self, arguments: Sequence[object]) -> tuple[int, int]:
-        """A process, 0: nobody, or nobody whom we can see; and the inode, if it is only known who has opened that."""
+        """Return the requester's pid (0 if none is visible) and, if it is only the opener, the inode number."""
         match arguments:
             case (*_, pyfuse3.RequestContext() as context):
                 return context.pid, 0

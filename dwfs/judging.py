@@ -1,10 +1,12 @@
-"""Finds the cause: where the time of slow operations went, from what a mount and its daemon say. Pure.
+"""Root cause analysis of slow operations, from the diagnostics of a mount and its daemon. Pure.
 
-The time of an operation is what it waited for (dwfs.slowness.Stretch) and the rest, which is the mount's own. A wait
-is explained by what was slow in the daemon meanwhile, the most certain first; what nothing explains is the daemon's
-own, unless there was no core to be had. So the shares of all causes are the whole time, and nothing counts twice.
-Beside them stand the time in which requests waited in the kernel, for the mount came late, and the listings of large
-directories: no single operation knows of either.
+An operation's time consists of its waits (`Stretch` in dwfs.slowness) and the remainder, which is attributed to the
+mount. Each wait is attributed to concurrent delays in the daemon, the most certain cause first. Unexplained waiting is
+attributed to the daemon itself, unless the CPU was contended. The shares of all causes therefore add up to the total,
+and nothing is counted twice.
+
+Two causes are invisible to any single operation and are added separately: time spent in the kernel's queue because of
+scheduler lag in the mount, and listings of large directories.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,30 +21,30 @@ from dwfs.causes import TEXTS, Awaited, Cause, Facts, seconds_shown
 from dwfs.slowness import ROOM, Listing, Look, Slow, Stretch
 from dwfs.spans import Span, Spans
 
-SLOW_ONE_S: Final = 0.25  # an operation that takes so long is worth a word by itself
-SLOW_SHARE: Final = 0.01  # of the time that is looked at: so much in many that are less slow, too
+SLOW_ONE_S: Final = 0.25  # a single operation this long is reported as slow
+SLOW_SHARE: Final = 0.01  # so are shorter ones that add up to this fraction of the period
 _SHOWN_MAX: Final = 5
-_TOLD_S: Final = 0.0005  # of a cause
-_DATA: Final = frozenset({"", ROOM, "Read", "Store"})  # what a slow brick can hold up
-_STANDS_OUT: Final = 2.0  # times the next one: a brick that alone fills the write buffer
-_TURNS_S: Final = 1.0  # that a thread may wait for a core, and for the interpreter, around one call of a disk
+_TOLD_S: Final = 0.0005  # smallest share that is reported
+_DATA: Final = frozenset({"", ROOM, "Read", "Store"})  # waits that a slow brick can delay
+_STANDS_OUT: Final = 2.0  # a brick this many times slower than the next is the cause of a full write buffer
+_TURNS_S: Final = 1.0  # how long a thread may wait for a core and the GIL around one disk call
 _EXPLAINING: Final[tuple[Awaited, ...]] = ("brick", "log", "region", "node", "recall")
-# recall is the last: who gives up its caches sends what is dirty, and waits for the others
+# recall comes last: a mount that gives up its caches flushes first, and so waits for the other causes
 
 
 @attrs.frozen
 class Evidence:
-    """All that is known."""
+    """The input to the analysis."""
 
     since: float
-    look: Look | None  # None: the mount does not answer
-    mount: str = ""  # its process, as far as it is known: "process 12, which is stopped"
-    daemon: str = ""  # the daemon's process, if it does not answer
+    look: Look | None  # None if the mount is not responding
+    mount: str = ""  # description of its process, such as "process 12, which is stopped"
+    daemon: str = ""  # the daemon's process, if it is not responding
     delays: tuple[Delay, ...] = ()
 
 
 class Share(msgspec.Struct, frozen=True):
-    """Of the time of slow operations, what went into one cause."""
+    """The time of slow operations that is attributed to one cause."""
 
     cause: Cause
     seconds: float
@@ -56,40 +58,43 @@ class Example(msgspec.Struct, frozen=True):
     ago: float
     pid: int
     program: str
-    name: str  # as dwd.model.shown writes it; empty: the operation named none
+    name: str  # escaped by dwd.model.shown; empty if the operation has no name argument
     inode: int
     lasts: bool
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """What is said of one mount."""
+    """The diagnosis of one mount."""
 
     slow: bool
-    cause: Cause | Literal[""] = ""  # where most of the time went; empty: nothing is slow
+    cause: Cause | Literal[""] = ""  # the largest cause; empty if nothing is slow
     summary: str
     remedy: str = ""
-    seconds: float = 0.0  # of all slow operations
-    operations: int = 0  # that were slow
-    shares: tuple[Share, ...] = ()  # the largest first
+    seconds: float = 0.0  # total time of the slow operations
+    operations: int = 0  # number of slow operations
+    shares: tuple[Share, ...] = ()  # largest first
     examples: tuple[Example, ...] = ()  # the slowest
 
 
 @attrs.frozen
 class _Chosen:
-    """What was asked about."""
+    """The operations and listings selected for analysis."""
 
     operations: Sequence[Slow]
     listings: Sequence[Listing]
 
     @property
     def longest(self) -> float:
-        """Of one operation, or one listing."""
+        """The duration of the longest operation or listing."""
         times = [one.seconds for one in self.operations] + [one.seconds for one in self.listings]
         return max(times, default=0.0)
 
 
 def judge(evidence: Evidence, pid: int = 0, inode: int = 0) -> Verdict:
-    """Of all operations since then, or those of a process, or those about an inode and the names in it."""
+    """Diagnose the operations since `evidence.since`, optionally only for one process or inode.
+
+    For a directory, operations on its entries are included.
+    """
     look = evidence.look
     if look is None:
         return _silent(evidence)
@@ -119,13 +124,13 @@ _NOTHING: Final = "nothing was slow"
 
 def _blaming(worst: Share, total: float, told: Verdict, facts: Facts) -> Verdict:
     what, remedy = TEXTS[worst.cause](facts)
-    summary = f"{what}: {worst.seconds / total:.0%} of the {total:.1f} s that were lost"
+    summary = f"{what}: {worst.seconds / total:.0%} of the {total:.1f} s of delay"
     return msgspec.structs.replace(told, cause=worst.cause, summary=summary, remedy=remedy)
 
 
 def _silent(evidence: Evidence) -> Verdict:
-    text = f"the mount itself does not answer ({evidence.mount}): all that is asked of it waits in the kernel"
-    remedy = "if it is stopped, `kill -CONT` its process; else see dwfs.log in the data folder"
+    text = f"the mount is not responding ({evidence.mount}): all its requests are waiting in the kernel"
+    remedy = "if its process is stopped, resume it with `kill -CONT`; otherwise see dwfs.log in the data directory"
     return Verdict(slow=True, cause="dwfs", summary=text, remedy=remedy)
 
 
@@ -140,7 +145,7 @@ def _facts(evidence: Evidence, look: Look, chosen: _Chosen) -> Facts:
 
 
 def _shares(evidence: Evidence, look: Look, chosen: _Chosen) -> dict[Cause, float]:
-    """Seconds by cause."""
+    """Return the seconds attributed to each cause."""
     spent: dict[Cause, float] = dict.fromkeys(TEXTS, 0.0)
     late = Spans(_recent(look.late, evidence.since))
     starved = Spans(_recent(look.starved, evidence.since))
@@ -168,7 +173,7 @@ def _shares(evidence: Evidence, look: Look, chosen: _Chosen) -> dict[Cause, floa
 
 
 def _explaining(awaited: set[str], delays: Sequence[Delay]) -> Iterable[Awaited]:
-    """What can have held up such waits. The buffer fills when all disks are busy, and also when one is slow."""
+    """Return the possible causes of these waits. A full buffer is blamed on a brick only if one stands out."""
     if not awaited & _DATA or (ROOM in awaited and not _one_brick_stands_out(delays)):
         return _EXPLAINING[1:]
     return _EXPLAINING
@@ -184,7 +189,10 @@ def _one_brick_stands_out(delays: Iterable[Delay]) -> bool:
 
 
 def _delayed(delays: Iterable[Delay], place: Awaited, starved: Spans) -> Spans:
-    """Disks are timed by threads of the daemon: while there is no core for it, only a long time is theirs."""
+    """Return the intervals in which the daemon waited for `place`.
+
+    Disk calls are timed by daemon threads, so during CPU starvation only long delays are attributed to the disk.
+    """
     spans = [(one.ended - one.seconds, one.ended) for one in delays if one.place == place]
     if place not in {"brick", "log"}:
         return Spans(spans)
@@ -193,7 +201,7 @@ def _delayed(delays: Iterable[Delay], place: Awaited, starved: Spans) -> Spans:
 
 
 def _spend(spent: dict[Cause, float], cause: Cause, left: Spans, explained: Spans) -> Spans:
-    """Put down to a cause what it explains; returns the rest."""
+    """Attribute to `cause` the part of `left` that overlaps `explained`; return the rest."""
     rest = left.without(explained)
     spent[cause] += left.seconds - rest.seconds
     return rest

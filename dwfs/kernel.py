@@ -1,7 +1,7 @@
-"""What we tell the kernel unasked: that something it keeps of an inode is no longer so, and pages ahead of its asking.
+"""Notifications to the kernel: cache invalidations and page cache stores.
 
-These calls may wait for a handler, so they run in a thread, and never under a lock; and requests are served
-until the last of them has returned, for nothing interrupts it.
+These calls may block on a handler, so they run in a thread and never under a lock. They cannot be interrupted, so the
+mount keeps serving requests until the last one has returned.
 """
 
 import logging
@@ -18,14 +18,14 @@ log = logging.getLogger(__name__)
 
 
 class Notices:
-    """Those that are being given."""
+    """The kernel notifications in progress."""
 
     def __init__(self) -> None:
         self._given: set[trio.Event] = set()  # each is set when its thread has returned
         self._is_ended = False
 
     async def give(self, tell: Callable[[], None]) -> None:
-        """Call this in a thread, unless the mount is about to end."""
+        """Run `tell` in a thread, unless the mount is shutting down."""
         if self._is_ended:
             return
         self._given.add(given := trio.Event())
@@ -36,17 +36,17 @@ class Notices:
             given.set()
 
     async def end(self) -> None:
-        """Give no more, and return when none is under way."""
+        """Stop accepting notifications and wait for those in progress."""
         self._is_ended = True
         for given in list(self._given):
             await given.wait()
 
 
-NOTICES: Final = Notices()  # one process is one mount
+NOTICES: Final = Notices()  # one mount per process
 
 
 async def drop_attributes(numbers: Sequence[InodeNumber]) -> None:
-    """The attributes that the kernel keeps of these may be wrong, and those in answers that it has not looked at."""
+    """Invalidate the kernel's attributes of these inodes, including those in unprocessed replies."""
 
     def tell() -> None:
         for number in numbers:
@@ -57,12 +57,12 @@ async def drop_attributes(numbers: Sequence[InodeNumber]) -> None:
 
 
 async def drop_pages(number: InodeNumber) -> None:
-    """The attributes and pages that the kernel keeps may be wrong."""
+    """Invalidate the kernel's attributes and pages of an inode."""
     await NOTICES.give(partial(_tell, number, pyfuse3.invalidate_inode))
 
 
 async def feed_pages(number: InodeNumber, offset: int, data: bytes | memoryview) -> None:
-    """Give the kernel pages of a file that it has not asked for."""
+    """Store file data in the kernel's page cache."""
     await NOTICES.give(partial(_feed, number, offset, data))
 
 
@@ -70,11 +70,13 @@ def _feed(number: InodeNumber, offset: int, data: bytes | memoryview) -> None:
     try:
         pyfuse3.notify_store(pyfuse3.InodeT(number), offset, data)  # type: ignore[arg-type]  # any buffer will do
     except OSError as error:
-        log.debug("pages of inode %d were not taken: %s", number, error)  # it will ask for them
+        log.debug(
+            "could not store pages of inode %d in the page cache: %s", number, error
+        )  # the kernel will read them on demand
 
 
 def _tell(number: InodeNumber, invalidate: Callable[[pyfuse3.InodeT], None]) -> None:
     try:
         invalidate(pyfuse3.InodeT(number))
     except OSError as error:
-        log.debug("inode %d was not invalidated: %s", number, error)  # the kernel does not know it: as well
+        log.debug("inode %d was not invalidated: %s", number, error)  # harmless: the kernel has not cached it

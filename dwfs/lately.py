@@ -1,7 +1,8 @@
-"""What was slow in this mount lately, and who asks it for how much: one process is one mount, so there is one of these.
+"""Recent slow operations and per-process load of this mount. There is one instance per process.
 
-Rules: of operations that are quick only sums are known, from their meters; what is slow is kept with its parts, and the
-oldest go at each bound. No name leaves the process but by dwfs.look_server, which sees who asks.
+Fast operations contribute only totals, through their meters. Slow operations are kept with their waits, and the oldest
+records are dropped at each limit. File names leave the process only through dwfs.look_server, which checks the client's
+credentials.
 """
 
 import re
@@ -17,21 +18,21 @@ SLOW_MAX: Final = 2048  # operations, about 1 MiB
 _WAITS_MAX: Final = 2048
 _GAPS_MAX: Final = 256
 _LISTINGS_MAX: Final = 64
-LARGE_ENTRIES: Final = 10_000  # of a directory: listing it takes a tenth of a second and more
-_LOADS_MAX: Final = 512  # processes; of those that came first the half is forgotten
-_LATE_S: Final = 0.02  # behind what trio promises where requests come all the time
+LARGE_ENTRIES: Final = 10_000  # listing a directory this large takes at least 0.1 s
+_LOADS_MAX: Final = 512  # threads tracked; the older half is then dropped
+_LATE_S: Final = 0.02  # above trio's normal timer lag under continuous requests
 _NAME: Final = re.compile(r"^Name:\t(.*)$", re.MULTILINE)
 _PROCESS: Final = re.compile(r"^Tgid:\t(\d+)$", re.MULTILINE)
 
 
 class Opened(Protocol):
-    """What is known of file handles: dwfs.handles."""
+    """The file handle queries needed here, implemented by dwfs.handles."""
 
     def opener(self, fh: int) -> int:
-        """The thread that opened it; 0: not known."""
+        """Return the thread that opened a handle, or 0 if unknown."""
 
     def number_of(self, fh: int) -> int:
-        """The inode; 0: it is not open."""
+        """Return the inode number of a handle, or 0 if it is closed."""
 
 
 class _Nothing:
@@ -43,7 +44,7 @@ class _Nothing:
 
 
 class Load:
-    """What one thread has asked for."""
+    """The request count and total request time of one thread."""
 
     __slots__ = ("operations", "seconds")
 
@@ -53,11 +54,11 @@ class Load:
 
 
 class Lately:
-    """See above."""
+    """Size-limited history of slow operations, waits, scheduler lag and daemon outages."""
 
     def __init__(self) -> None:
         self.handles: Opened = _Nothing()
-        self._loads: dict[int, Load] = {}  # by thread, as the kernel names it
+        self._loads: dict[int, Load] = {}  # by the thread id that the kernel reports
         self._slow: deque[Slow] = deque(maxlen=SLOW_MAX)
         self._waits: deque[tuple[int, Stretch]] = deque(maxlen=_WAITS_MAX)  # with the task that waited
         self._late: deque[Stretch] = deque(maxlen=_GAPS_MAX)
@@ -67,7 +68,7 @@ class Lately:
         self._listings: deque[Listing] = deque(maxlen=_LISTINGS_MAX)
 
     def asked(self, thread: int, operations: int, seconds: float) -> None:
-        """A thread has asked for so many more, which took so long."""
+        """Add a number of operations and their total time to a thread's load."""
         load = self._loads.get(thread)
         if load is None:
             if len(self._loads) >= _LOADS_MAX:
@@ -78,13 +79,13 @@ class Lately:
         load.seconds += seconds
 
     def waited(self, task: object, began: float, what: str = "") -> None:
-        """A task has waited, until now."""
+        """Record a task's wait from `began` until now, if it was slow."""
         now = monotonic()
         if now - began >= SLOW_S:
             self._waits.append((id(task), Stretch(began, now, what)))
 
     def was_slow(self, task: object, operation: Slow) -> None:
-        """An operation is over that took long; what its task waited for belongs to it."""
+        """Record a finished slow operation together with its task's waits."""
         waits = []
         for waiter, wait in reversed(self._waits):
             if wait.ended < operation.began:
@@ -100,58 +101,58 @@ class Lately:
         )  # fmt: skip
 
     def came_late(self, seconds: float) -> None:
-        """Something was due so long ago, and is done now."""
+        """Record that a timer fired `seconds` late."""
         if seconds >= _LATE_S:
             now = monotonic()
             self._late.append(Stretch(now - seconds, now))
 
     def was_starved(self, since: float, now: float) -> None:
-        """This process or the daemon has waited for a core for much of the time between."""
+        """Record an interval in which this process or the daemon was starved of CPU."""
         if self._starved and self._starved[-1].ended >= since:
             since = self._starved.pop().began
         self._starved.append(Stretch(since, now))
 
     def lists(self, number: int, entries: int, thread: int) -> Listing | None:
-        """Somebody begins to list a directory: where to count that, if it is a large one."""
+        """Start and return a timing record for listing a large directory; return None for a small one."""
         if entries < LARGE_ENTRIES:
             return None
         self._listings.append(Listing(number, entries, *program_of(thread), monotonic()))
         return self._listings[-1]
 
     def daemon_left(self) -> None:
-        """There is no connection from now on."""
+        """Record that the connection was lost."""
         if self._away_since is None:
             self._away_since = monotonic()
 
     def daemon_came(self) -> None:
-        """There is one."""
+        """Record that a connection was established."""
         if self._away_since is not None:
             self._away.append(Stretch(self._away_since, monotonic()))
             self._away_since = None
 
     def slow(self) -> Sequence[Slow]:
-        """Operations that are over."""
+        """Return the finished slow operations."""
         return tuple(self._slow)
 
     def late(self) -> Sequence[Stretch]:
-        """When this process was."""
+        """Return the intervals of scheduler lag in this process."""
         return tuple(self._late)
 
     def starved(self) -> Sequence[Stretch]:
-        """When this process or the daemon waited for a core."""
+        """Return the intervals in which this process or the daemon was starved of CPU."""
         return tuple(self._starved)
 
     def listings(self) -> Sequence[Listing]:
-        """Of large directories."""
+        """Return the recent listings of large directories."""
         return tuple(self._listings)
 
     def away(self) -> Sequence[Stretch]:
-        """When there was no daemon, and since when there is none."""
+        """Return the intervals without a daemon connection, including the current one."""
         now = () if self._away_since is None else (Stretch(self._away_since, monotonic()),)
         return (*self._away, *now)
 
     def requesters(self) -> Sequence[Requester]:
-        """By process; those of the kernel itself, and of other pid namespaces, are 0."""
+        """Return the load by process. The kernel and processes in other pid namespaces appear as pid 0."""
         found: dict[int, Requester] = {}
         for thread, load in self._loads.items():
             pid, program = program_of(thread)
@@ -162,11 +163,12 @@ class Lately:
 
 
 def program_of(thread: int) -> tuple[int, str]:
-    """The process that a thread belongs to, and its name; empty: it has ended."""
+    """Return the pid and name of a thread's process. The name is empty if the thread has exited."""
     if not thread:
         return 0, ""
     try:
-        text = Path(f"/proc/{thread}/status").read_bytes().decode("utf-8", "backslashreplace")  # a name may have a CR
+        # a name may contain a CR
+        text = Path(f"/proc/{thread}/status").read_bytes().decode("utf-8", "backslashreplace")
     except OSError:
         return thread, ""
     name, process = _NAME.search(text), _PROCESS.search(text)
@@ -174,7 +176,7 @@ def program_of(thread: int) -> tuple[int, str]:
 
 
 def listed(listing: Listing, began: float) -> None:
-    """A part of a large directory was handed over, since `began`."""
+    """Add one readdir call, which started at `began`, to a listing's timing record."""
     listing.ended = monotonic()
     took = listing.ended - began
     listing.seconds += took

@@ -1,9 +1,10 @@
-"""Shows what this mount knows of itself to who may see it: `dwfs why-slow` and `dwfs top`, over a socket of its own.
+"""The mount's diagnostics socket, used by `dwfs why-slow` and `dwfs top`.
 
-Rules: only root and the user that the mount runs as get an answer: it has names of files. The socket has no file, for
-its name is abstract and holds the device number that the kernel gave the mount: one that is killed leaves nothing
-behind. Nobody is waited for: a question that does not come, or an answer that is not taken, ends after _PATIENCE_S, and
-a daemon that does not say where a path leads after _RESOLVE_S.
+Replies contain file names, so only root and the mount's own user receive one. The socket has an abstract address that
+includes the mount's device number, so a killed mount leaves no file behind.
+
+A client that does not send its request or read the reply is disconnected after _PATIENCE_S. Resolving a path through
+the daemon times out after _RESOLVE_S.
 """
 
 import logging
@@ -32,7 +33,7 @@ from dwfs.peers import peer_of
 from dwfs.reporting import Reporter
 from dwfs.slowness import SLOW_S, Look, Slow, Stretch, address_of, decode_question
 
-_ASKERS_MAX: Final = 4  # at once; the next waits
+_ASKERS_MAX: Final = 4  # concurrent clients; further ones wait
 _PATIENCE_S: Final = 5.0
 _RESOLVE_S: Final = 1.0
 _QUESTION_BYTES_MAX: Final = 64 * 1024
@@ -44,7 +45,7 @@ log = logging.getLogger(__name__)
 
 @attrs.frozen(eq=False)
 class LookServer:
-    """One for each mount."""
+    """The diagnostics server of one mount."""
 
     data: bytes
     client: Client
@@ -54,7 +55,7 @@ class LookServer:
     interrupter: Interrupter
 
     async def run(self, device: str) -> None:
-        """Answer, until cancelled."""
+        """Serve diagnostics requests until cancelled."""
         limit = trio.Semaphore(_ASKERS_MAX)
         with trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listening:
             await _until_done(lambda: listening.bind(address_of(device)))
@@ -71,7 +72,7 @@ class LookServer:
                 if peer_of(connected).user in {0, os.getuid()}:
                     await self._answer(trio.SocketStream(connected))
         except (OSError, trio.BrokenResourceError, BadRequest) as error:
-            log.info("who asked for a look got none: %s", error)
+            log.info("diagnostics request failed: %s", error)
         finally:
             limit.release()
 
@@ -85,7 +86,7 @@ class LookServer:
         await stream.send_all(msgspec.msgpack.encode(self.look(await self._resolve(asked.path))))
 
     def look(self, number: int) -> Look:
-        """Everything now."""
+        """Return a snapshot of the mount's current diagnostics."""
         measured = self.reporter.measured()
         return Look(
             clock=monotonic(),
@@ -106,7 +107,7 @@ class LookServer:
         )
 
     def _lasting(self) -> Iterable[Slow]:
-        """Operations that wait now, and have for long."""
+        """Yield the slow operations that are still waiting."""
         seen = set[int]()
         for wait in self.interrupter.waits():
             operation = lasting(wait.task) if id(wait.task) not in seen else None
@@ -118,7 +119,7 @@ class LookServer:
                 yield msgspec.structs.replace(operation, waits=waits, lasts=True, pid=pid, program=program)
 
     async def _resolve(self, path: Sequence[bytes]) -> int:
-        """The inode under a path; 0: there is none, or nobody says so in time."""
+        """Return the inode number of a path, or 0 if it does not exist or the lookup times out."""
         number = InodeNumber(pyfuse3.ROOT_INODE)
         with trio.move_on_after(_RESOLVE_S) as scope:
             for name in path:
@@ -137,10 +138,10 @@ class LookServer:
 
 
 async def _until_done(attempt: Callable[[], Awaitable[_Done]]) -> _Done:
-    """Try again after a while: the last mount of that number has not quite ended, or there are no descriptors."""
+    """Retry until it succeeds: a previous mount may still hold the address, or descriptors may have run out."""
     while True:
         try:
             return await attempt()
         except OSError as error:
-            log.info("nobody can ask this mount why it is slow yet: %s", error)
+            log.info("the diagnostics socket is not available yet: %s", error)
             await trio.sleep(_AGAIN_S)

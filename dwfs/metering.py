@@ -1,9 +1,9 @@
-"""What this process counts of the kernel's requests: one process is one mount, so each operation has one meter.
+"""Request metrics of the mount process, with one meter per operation (ADR 19).
 
-Rules (ADR 19): every request but FORGET and RELEASE is counted. One that is plain (quick, successful, nothing kept for
-a trace) costs a look at the clock and two additions: it is booked with its run, with the thread and the time of the
-last plain one that was sampled. All others are booked by themselves, and so is the first of a run. A run is one
-request, and grows only while they come quickly.
+Every request except FORGET and RELEASE is counted. A *plain* request (fast, successful and without trace state) costs
+one clock read and two additions. Plain requests are recorded in bulk at the end of their *run*, using the thread and
+latency of the last one sampled. All other requests, and the first of each run, are recorded individually. A run starts
+as one request and grows only while requests arrive quickly.
 """
 
 import math
@@ -18,45 +18,46 @@ from dwfs.lately import LATELY
 from dwfs.tracing import TRACER
 
 _RUN_MAX: Final = 2048  # requests
-_BUSY_S: Final = 0.01  # runs grow while one lasts less than this for each request that it might have had,
-_RUN_S_MAX: Final = 0.5  # and less than this in all
+_BUSY_S: Final = 0.01  # runs grow while one lasts less than this per request of its maximum length,
+_RUN_S_MAX: Final = 0.5  # and less than this in total
 _GROWTH: Final = 1.1
 
 
 class Meter:
-    """Of one operation. `left`, `plain`, `sample` and `failed` are changed in place, by dwfs.errno_map."""
+    """Metrics of one operation. dwfs.errno_map updates `left`, `plain`, `sample` and `failed` directly."""
 
     __slots__ = (
         "_began", "_counts", "_longest", "_next_is_drawn", "_seconds", "failed", "left", "operation", "plain", "sample",
     )  # fmt: skip
 
     def __init__(self, operation: str) -> None:
-        self.left = 0  # requests that may yet begin in this run
-        self.plain = 0  # that are not booked yet
-        self.sample = 0, 0.0  # the thread and the seconds of one like them
+        self.left = 0  # requests remaining in this run
+        self.plain = 0  # plain requests not yet recorded
+        self.sample = 0, 0.0  # thread and latency of a representative one
         self.failed = 0
         self.operation: Final = operation
         self._began = -math.inf
-        self._longest = 1  # that a run may be
-        self._next_is_drawn = False  # the request behind the run; otherwise it has its chance yet
+        self._longest = 1  # maximum length of a run
+        self._next_is_drawn = False  # the request after this run is traced; otherwise it is sampled normally
         self._counts = [0] * (len(SECONDS_BOUNDS) + 1)
         self._seconds = 0.0
 
     def begin_run(self, came: float) -> None:
-        """With the request in hand, which came then (-inf: nobody notes that, so each is timed by itself).
+        """Start a run with the current request, which arrived at `came`.
 
-        The length is drawn, lest it keep step with programs that take turns.
+        If arrival times are not recorded, `came` is -inf and each request is timed individually. The run length is
+        random, so that it does not synchronize with programs that alternate.
         """
         is_busy = came < self._began + min(_RUN_S_MAX, _BUSY_S * self._longest)
         self._longest = min(_RUN_MAX, math.ceil(self._longest * _GROWTH)) if is_busy else max(1, self._longest // 2)
         TRACER.begin(is_drawn=self._next_is_drawn)
         self._end_run()
         self._began = came
-        most, undrawn = int(random.random() * self._longest), TRACER.undrawn()  # noqa: S311 - no secret
+        most, undrawn = int(random.random() * self._longest), TRACER.undrawn()  # noqa: S311  # not security-sensitive
         self.left, self._next_is_drawn = min(most, undrawn), undrawn < most
 
     def read(self) -> OperationTimes:
-        """As it is told; the run ends, and dwfs.lately knows who asked for it."""
+        """End the current run, which updates the per-thread load in dwfs.lately, and return the metrics."""
         self._end_run()
         return OperationTimes(self.operation, tuple(self._counts), self._seconds, self.failed)
 
@@ -66,14 +67,14 @@ class Meter:
         self.left, self.plain, self._next_is_drawn = 0, 0, False
 
     def book(self, thread: int, each_s: float, count: int = 1) -> None:
-        """Requests are over."""
+        """Record `count` finished requests of one thread that took `each_s` seconds each."""
         self._counts[bisect_left(SECONDS_BOUNDS, each_s)] += count
         self._seconds += count * each_s
         LATELY.asked(thread, count, count * each_s)
 
 
 class Traffic:
-    """Bytes of files that the kernel was given, and gave."""
+    """Bytes of file data read and written by the kernel."""
 
     __slots__ = ("read", "written")
 
@@ -83,7 +84,7 @@ class Traffic:
 
 
 class Looks:
-    """Into something that this process remembers."""
+    """Hit and miss counters of one cache."""
 
     __slots__ = ("hits", "misses")
 

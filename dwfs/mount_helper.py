@@ -1,12 +1,13 @@
-"""The helper that mount(8) runs for `-t fuse.dwfs`, and so for /etc/fstab: its arguments become those of `dwfs mount`.
+"""The mount(8) helper for `-t fuse.dwfs` and /etc/fstab. It translates its arguments for `dwfs mount`.
 
-Rule: an option is dropped only if it says nothing to a file system. Whatever is left goes to `dwfs mount`, which
-refuses what it does not know; an option that restricts (ro, nosuid, nodev, noexec) is never dropped.
+An option is dropped only if it has no meaning for a file system. The rest go to `dwfs mount`, which rejects unknown
+ones. A restricting option (ro, nosuid, nodev, noexec) is never dropped.
 
-mount(8) says `nodev` or `nosuid`, and is silent about the opposite, which any file system has that root mounts; libfuse
-takes silence for both. So `dev` and `suid` are said here: devices and setuid programs work as fstab has it.
+mount(8) passes `nodev` and `nosuid` but omits their opposites, which are the default for root, whereas libfuse defaults
+to `nodev` and `nosuid`. The helper therefore adds `dev` and `suid`, so that devices and setuid programs behave as fstab
+specifies.
 
-The default folder is best written `dwfs#`: mount(8) turns a plain `dwfs` into a path where a file of that name lies.
+Write the default data directory as `dwfs#`: mount(8) converts a plain `dwfs` to a path if a file of that name exists.
 """
 
 import argparse
@@ -21,8 +22,8 @@ import attrs
 from dwd.model.errors import BadConfig
 from dwfs import cli
 
-DEFAULT_SPEC: Final = "dwfs"  # in place of a folder: the default one
-EXIT_MOUNT_FAILURE: Final = 32  # the one that mount(8) documents
+DEFAULT_SPEC: Final = "dwfs"  # selects the default data directory
+EXIT_MOUNT_FAILURE: Final = 32  # as documented by mount(8)
 
 _FOR_MOUNT_ONLY: Final = frozenset(
     {"auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "owner", "group", "loud", "silent"}
@@ -39,7 +40,7 @@ _FOR_OTHERS_PREFIXES: Final = ("x-", "X-", "comment=", "user=", "uhelper=", "hel
 
 @attrs.frozen
 class MountRequest:
-    """What mount(8) asks of a helper."""
+    """The arguments that mount(8) passes to a helper."""
 
     spec: str
     mountpoint: str
@@ -48,39 +49,39 @@ class MountRequest:
 
 
 def parse(argv: Sequence[str]) -> MountRequest:
-    """Read `SPEC MOUNTPOINT [-sfnv] [-t TYPE] [-o OPTIONS]`; argparse ends the process if it is something else."""
+    """Parse `SPEC MOUNTPOINT [-sfnv] [-t TYPE] [-o OPTIONS]`. argparse exits on invalid arguments."""
     parser = argparse.ArgumentParser(prog="mount.fuse.dwfs", description="Called by mount(8); see dwfs mount --help.")
-    parser.add_argument("spec", help="the data folder, dwfs#FOLDER, or dwfs# for the default folder")
+    parser.add_argument("spec", help="the data directory, dwfs#DIR, or dwfs# for the default directory")
     parser.add_argument("mountpoint")
     parser.add_argument("-o", dest="options", action="append", default=[], help="options, separated by commas")
-    parser.add_argument("-f", dest="fake", action="store_true", help="do all but mount")
+    parser.add_argument("-f", dest="fake", action="store_true", help="parse the arguments but do not mount")
     for letter, meaning in (
-        ("s", "unknown options are refused all the same"),
-        ("n", "no mtab"),
-        ("v", "no more is said"),
+        ("s", "unknown options are still rejected"),
+        ("n", "mtab is not used"),
+        ("v", "there is no verbose output"),
     ):
-        parser.add_argument(f"-{letter}", action="store_true", help=f"accepted: {meaning}")
-    parser.add_argument("-t", help="accepted: the type that mount(8) looked this helper up by")
+        parser.add_argument(f"-{letter}", action="store_true", help=f"ignored: {meaning}")
+    parser.add_argument("-t", help="ignored: the file system type that selected this helper")
     parsed = parser.parse_args(argv)
     options = tuple(option for group in parsed.options for option in group.split(",") if option)
     return MountRequest(spec=parsed.spec, mountpoint=parsed.mountpoint, options=options, fake=parsed.fake)
 
 
 def concerns_file_system(option: str) -> bool:
-    """Whether `dwfs mount` must hear of it."""
+    """Return whether an option must be passed on to `dwfs mount`."""
     if option in _FOR_MOUNT_ONLY or option in _AS_IT_IS_ANYWAY:
         return False
     return not option.startswith(_FOR_OTHERS_PREFIXES)
 
 
 def data_folder(spec: str) -> str | None:
-    """The folder that the first field of fstab names; None is the default one."""
+    """Return the data directory named by the first fstab field, or None for the default."""
     folder = spec.removeprefix(f"{DEFAULT_SPEC}#")
     return None if folder in {"", DEFAULT_SPEC} else folder
 
 
 def dwfs_arguments(request: MountRequest, *, is_root: bool) -> list[str]:
-    """The same request in the words of `dwfs`."""
+    """Translate a request into arguments for `dwfs`."""
     arguments = ["mount"]
     folder = data_folder(request.spec)
     if folder is not None:
@@ -94,15 +95,15 @@ def dwfs_arguments(request: MountRequest, *, is_root: bool) -> list[str]:
 
 
 def remount_command(request: MountRequest) -> list[str]:
-    """What changes a mount that is there: the kernel does it, for our process hears nothing of it.
+    """Return the command for a remount. The kernel performs it without involving the mount process.
 
     Raises:
-        BadConfig: an option is asked for that only a new mount can have.
+        BadConfig: an option can be set only on a new mount.
     """
     asked = [word for word in request.options if word != _REMOUNT and concerns_file_system(word)]
     fixed = [word for word in asked if word not in _CHANGED_BY_THE_KERNEL and not word.startswith(_SHOWN_BY_THE_KERNEL)]
     if fixed:
-        raise BadConfig(f"{', '.join(fixed)}: cannot be changed while it is mounted; unmount, and mount anew")
+        raise BadConfig(f"{', '.join(fixed)}: cannot be changed by a remount; unmount and mount again")
     words = [word for word in request.options if word in _CHANGED_BY_THE_KERNEL]
     return ["mount", "-i", "-o", ",".join([_REMOUNT, *words]), "--", request.mountpoint]
 
@@ -116,7 +117,7 @@ def _remount(request: MountRequest) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Mount as mount(8) asks; `dwfs mount` says what is wrong, and the exit status is one of mount(8)'s."""
+    """Mount as mount(8) requests and return a mount(8) exit status. `dwfs mount` prints any error."""
     request = parse(sys.argv[1:] if argv is None else argv)
     if request.fake:
         return 0

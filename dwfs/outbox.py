@@ -1,7 +1,7 @@
-"""Bytes on their way into a socket: what it takes is written at once, the rest by a task that waits for it.
+"""The send queue of a socket. What fits is written immediately, and a background task writes the rest.
 
-What nobody waits for may gather for a moment: a system call for each, and a wake of who reads it, cost more than
-the rest of a small change. It never stays behind what is sent after it.
+Messages that no caller waits for may be coalesced briefly, because a system call and a receiver wakeup for each would
+dominate the cost of a small change. Order is always preserved.
 """
 
 import socket
@@ -12,13 +12,14 @@ from typing import Final
 
 import trio
 
-_BUFFERS_MAX: Final = 512  # of one gathering write; IOV_MAX is 1,024
-_GATHERED_MAX: Final = 32  # then they go
-_GATHERING_S: Final = 0.002  # and after so long; with 20 ms a verb of dwd came before the mkdir that it was about
+_BUFFERS_MAX: Final = 512  # per vectored write; IOV_MAX is 1,024
+_GATHERED_MAX: Final = 32  # coalesced messages are sent at this count
+# or after this delay; at 20 ms, an admin command could overtake the mkdir that it refers to
+_GATHERING_S: Final = 0.002
 
 
 class Outbox:
-    """Of one connection. Bound: what waits belongs to calls, which the engine bounds."""
+    """The send queue of one connection. Its size is bounded by the engine's limits on outstanding calls."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -28,7 +29,7 @@ class Outbox:
         self._gathering = trio.Event()
 
     def gather(self, buffer: bytes | memoryview) -> None:
-        """Write it soon, with what comes next. Raises OSError: the connection is gone."""
+        """Queue a buffer to be sent shortly with later ones. Raises OSError if the connection is lost."""
         self._gathered.append(buffer)
         if len(self._gathered) >= _GATHERED_MAX:
             self.send(())
@@ -36,7 +37,7 @@ class Outbox:
             self._gathering.set()
 
     async def run_gathering(self) -> None:
-        """Write what has gathered, until cancelled. Raises OSError: the connection is gone."""
+        """Send coalesced buffers until cancelled. Raises OSError if the connection is lost."""
         while True:
             await self._gathering.wait()
             await trio.sleep(_GATHERING_S)
@@ -44,10 +45,10 @@ class Outbox:
             self.send(())
 
     def send(self, buffers: Sequence[bytes | memoryview]) -> None:
-        """Write what the socket takes at once; run() does the rest.
+        """Write as much as the socket accepts now, and leave the rest to `run`.
 
         Raises:
-            OSError: the connection is gone.
+            OSError: the connection is lost.
         """
         if self._gathered:
             buffers, self._gathered = (b"".join(self._gathered), *buffers), []
@@ -70,10 +71,10 @@ class Outbox:
             self._wanted.set()
 
     async def run(self) -> None:
-        """Write what did not fit, until cancelled.
+        """Write queued data as the socket accepts it, until cancelled.
 
         Raises:
-            OSError, ClosedResourceError: the connection is gone.
+            OSError, ClosedResourceError: the connection is lost.
         """
         while True:
             await self._wanted.wait()

@@ -1,7 +1,7 @@
-"""How long a request of the kernel may wait in the mount, and how such a wait is broken off before its time.
+"""Interruptible waits with a timeout, for kernel requests that block in the mount.
 
-Rule: a wait ends by what it waits for, by its bound (Unreachable), or because who asked has a signal (Interrupted).
-How long the bound is says silence.py.
+A wait ends when its condition is met, when it times out (`Unreachable`), or when the requesting process has a pending
+signal (`Interrupted`). dwfs.silence determines the timeout.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -17,19 +17,19 @@ from dwfs.silence import Silence
 
 
 class Interrupted(Fault):
-    """Who asked has got a signal, and waits no longer; what was asked may have happened, or may yet."""
+    """The requesting process received a signal. The operation may have taken effect, or may still do so."""
 
     code = "interrupted"
 
 
 @attrs.frozen(eq=False)
 class Wait:
-    """A task that waits, since when, and how to end it with Interrupted."""
+    """A waiting task, the start of its wait, and a callback that ends the wait with `Interrupted`."""
 
     task: trio.lowlevel.Task
     since: float
     interrupt: Callable[[], None]
-    what: str = ""  # as dwfs.slowness.Stretch has it
+    what: str = ""  # see Stretch.what in dwfs.slowness
 
 
 @attrs.define(eq=False)
@@ -40,10 +40,10 @@ class _Bounded:
 
 
 class Patience:
-    """Waits of tasks for something in the mount."""
+    """Registry of the tasks that wait, with a timeout, for a condition within the mount."""
 
     def __init__(self, silence: Silence) -> None:
-        """`silence`: of the daemon, on which all of it depends in the end."""
+        """Create the registry. Every wait ultimately depends on the daemon, so `silence` sets the timeouts."""
         self.timeout = silence.timeout
         self._silence = silence
         self._waits: dict[trio.lowlevel.Task, _Bounded] = {}
@@ -51,11 +51,11 @@ class Patience:
 
     @contextmanager
     def bounded(self, what: str, awaited: str = "") -> Iterator[None]:
-        """Wait in here; `awaited`: for what, as dwfs.slowness.Stretch has it.
+        """Run the block as an interruptible wait with a timeout. `awaited` labels it, as in `Stretch.what`.
 
         Raises:
-            Unreachable: `what`, it was not over within the bound.
-            Interrupted: nobody wants to know any more.
+            Unreachable: the wait timed out; `what` is the message.
+            Interrupted: the requesting process has a pending signal.
         """
         task, since, answers = trio.lowlevel.current_task(), trio.current_time(), self._silence.answers
 
@@ -78,7 +78,7 @@ class Patience:
             raise Unreachable(what)
 
     def waits(self) -> Iterable[Wait]:
-        """All that wait now."""
+        """Return all current waits."""
         return [state.wait for state in self._waits.values()]
 
     def _lengthen(self) -> None:

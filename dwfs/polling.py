@@ -1,17 +1,16 @@
-"""Take the kernel's next request without parking in trio, when it comes at once (DESIGN §5, first row).
+"""Fast path that reads the kernel's next request without parking in trio if it arrives promptly.
 
-pyfuse3's loop parks before every request. The loop looks `_wait_fuse_readable` up in its module each
-time, so that function can be replaced; a test sees that this is still so, and without it the mount
-works as pyfuse3 made it.
+pyfuse3's loop parks before every request. It looks up `_wait_fuse_readable` in its module each time, so that function
+can be replaced. A test checks that this still holds; otherwise the mount runs with unmodified pyfuse3.
 
-pyfuse3 starts another worker for each request that it reads while none is in its own wait, up to 99. So one worker
-attends to the kernel and the others stand by (Leader/Followers: Schmidt et al., 2000). Who takes a request makes one of
-them runnable: that one attends if the handler has to wait, and costs nothing until then. The last to stand by is the
-first to be called, for a worker keeps a buffer of 1 MiB once it has read a request.
+pyfuse3 starts a new worker, up to 99, for each request that it reads while no worker is in its own wait. Here one
+worker polls the kernel and the others stand by (Leader/Followers: Schmidt et al., 2000). The worker that takes a
+request makes one follower runnable, which takes over if the handler blocks and costs nothing until then. Followers are
+woken in LIFO order, because a worker keeps a 1 MiB buffer once it has read a request.
 
-Rules: nothing else may starve: the wait ends when the daemon's socket has something, and after
-RUN_S_MAX without a checkpoint there is one. Whoever says "readable" has looked just before, for
-the kernel takes back the request of a process that is killed: reading then would block this one.
+To avoid starving other tasks, the wait ends when the daemon's socket is readable, and a checkpoint is forced after
+RUN_S_MAX. The descriptor is always polled immediately before it is reported readable, because the kernel withdraws the
+request of a killed process, and the read would then block.
 """
 
 import os
@@ -26,13 +25,13 @@ import trio
 from dwfs.cache.spinning import SpinPolicy
 from dwfs.watch import KERNEL, NOTHING, REQUESTS, Ready, Watch
 
-RUN_S_MAX: Final = 0.0025  # without a checkpoint
+RUN_S_MAX: Final = 0.0025  # longest time without a checkpoint
 FUNCTION: Final = "_wait_fuse_readable"
 _DEVICE: Final = "/dev/fuse"
 
 
 class RequestWait:
-    """Waits for a request of the kernel, in place of pyfuse3's own function."""
+    """Replacement for pyfuse3's wait for a kernel request."""
 
     def __init__(self, park: Callable[[], Awaitable[bool]], watch: Watch, policy: SpinPolicy) -> None:
         self._park = park
@@ -41,11 +40,11 @@ class RequestWait:
         self._checkpoint_at = 0.0
         self._is_attended = False
         self._standing_by: list[trio.Event] = []
-        self._answering: set[trio.lowlevel.Task] = set()  # workers that have a request
-        self._called = 0  # of those who stood by, and has not run yet: one at most
+        self._answering: set[trio.lowlevel.Task] = set()  # workers that are handling a request
+        self._called = 0  # followers woken but not yet run; at most one
 
     async def wait(self) -> bool:
-        """True when a request can be read, False when the loop is to end."""
+        """Return True when a request can be read, or False when the loop should end."""
         if self._called and not self._is_attended and self._is_there():
             return True
         worker = trio.lowlevel.current_task()
@@ -66,7 +65,7 @@ class RequestWait:
                 self._standing_by.pop().set()
 
     def _is_there(self) -> bool:
-        """Whether the next request came while the last was answered, as it does where its program has our core."""
+        """Return whether the next request is already queued, as happens when its sender shares this core."""
         if self._watch.look() is not KERNEL:
             return False
         now = time.perf_counter()
@@ -85,9 +84,9 @@ class RequestWait:
 
     async def _wait_asleep(self) -> Ready:
         if self._answering:
-            return NOTHING  # a handler waits for tasks that wake each other: each sleep of ours would come between
-        # Whoever can run goes first: what the kernel waits for may be about to leave, as the bytes of a full buffer.
-        # In the first turn we may come before them, in the second all have been.
+            return NOTHING  # a handler is waiting on tasks that wake each other, and sleeping would delay each step
+        # Let runnable tasks go first: the kernel may be waiting for their work, such as flushing a full buffer. This
+        # task may precede them in the first round, but all have run by the second.
         await self._give_way()
         await self._give_way()
         return self._watch.wait_asleep(self._policy)
@@ -103,7 +102,10 @@ class RequestWait:
 
 
 def install(watch: Watch) -> int | None:
-    """Replace pyfuse3's wait, after pyfuse3.init(): on which descriptor. None: this pyfuse3 cannot be helped so."""
+    """Replace pyfuse3's wait and return the FUSE descriptor, or None if pyfuse3 cannot be patched.
+
+    Call this after `pyfuse3.init`.
+    """
     park = getattr(pyfuse3, FUNCTION, None)
     descriptor = _fuse_descriptor()
     if park is None or descriptor is None:
@@ -114,7 +116,7 @@ def install(watch: Watch) -> int | None:
 
 
 def _fuse_descriptor() -> int | None:
-    """The one descriptor of this process that is a FUSE session."""
+    """Return the process's FUSE session descriptor, or None unless there is exactly one."""
     found = [int(entry.name) for entry in Path("/proc/self/fd").iterdir() if _link(entry) == _DEVICE]
     return found[0] if len(found) == 1 else None
 

@@ -1,4 +1,4 @@
-"""What is looked at before anything is mounted: each reason not to is one sentence, with its remedy."""
+"""Checks before mounting. Each failure is reported as one sentence with a remedy."""
 
 import errno
 import os
@@ -18,22 +18,22 @@ from dwfs.mounts import CannotMount, MountPoint, check_not_taken, find_mount
 
 _FUSE_DEVICE: Final = Path("/dev/fuse")
 _FUSE_CONF: Final = Path("/etc/fuse.conf")
-_FOR_OTHERS: Final = "user_allow_other"  # in it: who is not root may allow others
+_FOR_OTHERS: Final = "user_allow_other"  # in fuse.conf: lets non-root users set allow_other
 _IDENTITY_BYTES_MAX: Final = 1 * MIB
 _DEAD: Final = frozenset({errno.ENOTCONN, errno.ECONNABORTED})
 
 
 def absolute(path: Path) -> Path:
-    """The path as mountinfo has it, without looking into the last component: it may be dead."""
+    """Return the path as mountinfo lists it, without accessing the last component, which may be dead."""
     plain = Path(os.path.abspath(path))
     return plain.parent.resolve() / plain.name if plain.name else plain
 
 
 def check_can_mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Path:
-    """Everything that can be known beforehand; the mount point, resolved.
+    """Run all checks that are possible before mounting, and return the resolved mount point.
 
     Raises:
-        CannotMount: with the reason, and what to do.
+        CannotMount: with the cause and a remedy.
     """
     _check_machine()
     _check_free(mountpoint, find_mount(mountpoint))
@@ -47,9 +47,9 @@ def check_can_mount(mountpoint: Path, volume: VolumeOptions, options: MountOptio
 
 def _check_machine() -> None:
     if not _FUSE_DEVICE.exists():
-        raise CannotMount(f"{_FUSE_DEVICE} is not there: modprobe fuse, or give the container this device")
+        raise CannotMount(f"{_FUSE_DEVICE} does not exist: run modprobe fuse, or pass the device to the container")
     if not os.access(_FUSE_DEVICE, os.R_OK | os.W_OK):
-        raise CannotMount(f"{_FUSE_DEVICE} may not be opened by this user: ask for the group that owns it")
+        raise CannotMount(f"{_FUSE_DEVICE} cannot be opened by this user: add the user to the group that owns it")
     if shutil.which("fusermount3") is None:
         raise CannotMount("fusermount3 is not installed: install the package fuse3")
 
@@ -57,20 +57,22 @@ def _check_machine() -> None:
 def _check_free(mountpoint: Path, mounted: MountPoint | None) -> None:
     quoted = shlex.quote(str(mountpoint))
     if mounted is not None and _is_dead(mountpoint):
-        raise CannotMount(f"{mountpoint} is a dead mount: its process is gone; free it with: dwfs umount {quoted}")
+        raise CannotMount(
+            f"{mountpoint} is a dead mount: its process has exited; unmount it with: dwfs umount {quoted}"
+        )
     check_not_taken(mountpoint, mounted)
     try:
         mode = mountpoint.stat().st_mode
     except (FileNotFoundError, NotADirectoryError):
-        raise CannotMount(f"{mountpoint} does not exist; make it: mkdir -p {quoted}") from None
+        raise CannotMount(f"{mountpoint} does not exist; create it with: mkdir -p {quoted}") from None
     except OSError as error:
-        raise CannotMount(f"{mountpoint} cannot be looked at: {error.strerror}") from error
+        raise CannotMount(f"{mountpoint} cannot be accessed: {error.strerror}") from error
     if not stat.S_ISDIR(mode):
-        raise CannotMount(f"{mountpoint} is not a directory; choose a directory to mount at")
+        raise CannotMount(f"{mountpoint} is not a directory; choose a directory as the mount point")
 
 
 def _is_dead(mountpoint: Path) -> bool:
-    """Whether nobody serves it. Attributes would not tell: the kernel may have them still."""
+    """Return whether no process serves the mount. stat would not tell: the kernel may cache attributes."""
     try:
         os.close(os.open(mountpoint, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
     except OSError as error:
@@ -80,27 +82,30 @@ def _is_dead(mountpoint: Path) -> bool:
 
 def _check_data(volume: VolumeOptions, mountpoint: Path) -> None:
     if volume.data.is_relative_to(mountpoint):
-        raise CannotMount(f"the data folder {volume.data} lies in the mount point; choose another with --data")
+        raise CannotMount(f"the data directory {volume.data} is inside the mount point; choose another with --data")
     identity = _identity_in(volume.data)
     for brick in {*volume.brick_paths, *(() if identity is None else _bricks_of(identity, volume.data))}:
         if brick.is_relative_to(mountpoint):
-            raise CannotMount(f"the brick {brick} lies in the mount point, which would hide it; mount elsewhere")
+            raise CannotMount(f"the brick {brick} is inside the mount point, which would hide it; mount elsewhere")
 
 
 def unheeded(volume: VolumeOptions) -> Iterator[str]:
-    """What was asked for that the volume is not: a daemon that runs already has not seen these options."""
+    """Yield warnings for options that the existing volume does not match; a running daemon never sees them."""
     identity = _identity_in(volume.data)
     if identity is None:
         return
     if volume.protection is not None and parse_protection(volume.protection) != identity.protection:
-        yield f"--protection is for a new volume: this one was made with {identity.protection.name}; see `dwd protect`"
+        yield (
+            f"--protection applies only to a new volume: this one was created with {identity.protection.name}; see "
+            "`dwd protect`"
+        )
     bricks = _bricks_of(identity, volume.data)
     if volume.bricks not in {None, len(bricks)} or not bricks.issuperset(volume.brick_paths):
-        yield "--bricks and --brick are for a new volume: this one has other bricks; see `dwd brick ls`"
+        yield "--bricks and --brick apply only to a new volume: this one has different bricks; see `dwd brick ls`"
 
 
 def _identity_in(data: Path) -> VolumeIdentity | None:
-    """None: there is none, or the daemon will say what is wrong with it."""
+    """Return the volume's identity, or None if it is missing or invalid. The daemon reports the latter."""
     try:
         with (data / "identity").open("rb") as file:
             return decode_identity(file.read(_IDENTITY_BYTES_MAX))
@@ -109,19 +114,19 @@ def _identity_in(data: Path) -> VolumeIdentity | None:
 
 
 def _bricks_of(identity: VolumeIdentity, data: Path) -> set[Path]:
-    """By their names alone: one may be a disk that hangs."""
+    """Return the brick paths without accessing them, because a disk may hang."""
     return {data / place.path for place in identity.bricks}
 
 
 def _check_user(mountpoint: Path, options: MountOptions) -> None:
-    """What fusermount3 asks of somebody who is not root."""
+    """Check fusermount3's requirements for a non-root user."""
     found = mountpoint.stat()
     if not os.access(mountpoint, os.W_OK) or (found.st_mode & stat.S_ISVTX and found.st_uid != os.geteuid()):
-        raise CannotMount(f"{mountpoint} is not yours: mount at a directory that this user owns")
+        raise CannotMount(f"{mountpoint} does not belong to this user: mount on a directory that this user owns")
     if options.allow_other and not _others_may_be_allowed():
         raise CannotMount(
-            f"allow_other is for root only, unless {_FUSE_CONF} has a line {_FOR_OTHERS}; "
-            "leave the option out, or let root add the line"
+            f"allow_other is for root only, unless {_FUSE_CONF} contains the line {_FOR_OTHERS}; omit the option, "
+            "or ask root to add the line"
         )
 
 

@@ -1,7 +1,7 @@
-"""What a mount knows of its slow operations, as values: it tells them to `dwfs why-slow` and `dwfs top`.
+"""The diagnostic records that a mount sends to `dwfs why-slow` and `dwfs top`.
 
-Times are seconds of the clock that all processes of a machine share (CLOCK_MONOTONIC). Fields are only ever added, with
-defaults: the command may be newer than the mount.
+Times are seconds on CLOCK_MONOTONIC, which all processes of a machine share. Fields may only be appended, with
+defaults, because the command may be newer than the mount.
 """
 
 from typing import Annotated, Final, TypeAlias
@@ -12,13 +12,13 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
 from dwd.wire.mount_figures import MountFigures, OperationTimes
 
-SLOW_S: Final = 0.005  # an operation, or a wait in it; what is quicker is in the histograms only
-Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.0, le=1e12)]  # a stranger's mount could say nan, or inf
-ROOM: Final = "room"  # as what was waited for: room in the write buffer
+SLOW_S: Final = 0.005  # threshold for an operation or wait; faster ones appear only in the histograms
+Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.0, le=1e12)]  # an untrusted mount could send nan or inf
+ROOM: Final = "room"  # Stretch.what for a wait for write buffer space
 
 
 class Stretch(msgspec.Struct, frozen=True, array_like=True):
-    """Of time; `what`: the request to the daemon that was waited for, or ROOM, or empty."""
+    """A time interval. `what` is the awaited daemon request, ROOM, or empty."""
 
     began: Seconds
     ended: Seconds
@@ -26,14 +26,14 @@ class Stretch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Slow(msgspec.Struct, frozen=True, array_like=True):
-    """An operation that took long, or lasts."""
+    """A slow operation, finished or still in progress."""
 
     operation: str
     began: Seconds
     ended: Seconds
-    pid: int = 0  # the process that asked; 0: not known
+    pid: int = 0  # the requesting process; 0 if unknown
     program: str = ""
-    number: int = 0  # the inode that it was about, or the directory of `name`
+    number: int = 0  # the target inode, or the directory that contains `name`
     name: bytes = b""
     failure: str = ""
     waits: tuple[Stretch, ...] = ()
@@ -41,81 +41,81 @@ class Slow(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def seconds(self) -> float:
-        """How long it took, until now if it lasts."""
+        """The duration, so far if the operation is still in progress."""
         return self.ended - self.began
 
 
 class Listing(msgspec.Struct, array_like=True):
-    """Of a large directory, from its first name on: many quick operations that are slow together."""
+    """A listing of a large directory: many fast operations that are slow in total."""
 
     number: int
-    entries: int  # that the directory has
+    entries: int  # size of the directory
     pid: int
     program: str
-    ended: Seconds  # the last of them, so far
-    seconds: Seconds = 0.0  # that they took
-    quick: Seconds = 0.0  # of that, what was quick each: the others stand among the slow, too
+    ended: Seconds  # end of the latest operation
+    seconds: Seconds = 0.0  # total time of the operations
+    quick: Seconds = 0.0  # the part spent in fast operations; the others are also recorded as slow
 
 
 class Requester(msgspec.Struct, frozen=True, array_like=True):
-    """A process that uses the mount, since it began to."""
+    """The cumulative load of one process that uses the mount."""
 
     pid: int
-    program: str  # empty: it has ended
+    program: str  # empty if the process has exited
     operations: int
     seconds: Seconds
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True):
-    """What a mount is asked for: a look, and the inode under a path from its root."""
+    """A request for a diagnostic snapshot, with a path to resolve from the mount's root."""
 
     path: tuple[bytes, ...] = ()
 
 
 class Look(msgspec.Struct, frozen=True, array_like=True):
-    """All of it now."""
+    """A snapshot of a mount's diagnostics."""
 
     clock: Seconds
     pid: int
-    data: bytes  # the folder of its daemon
-    daemon: int  # the process at the other end of its connection; 0: there is none
-    number: int  # of the path that was asked for; 0: there is no such file, or the daemon did not say so in time
+    data: bytes  # the daemon's data directory
+    daemon: int  # the daemon's pid; 0 if disconnected
+    number: int  # inode of the requested path; 0 if it does not exist or the lookup timed out
     slow: tuple[Slow, ...]
     listings: tuple[Listing, ...]
-    late: tuple[Stretch, ...]  # the mount itself came late to what was due, so requests waited in the kernel
-    starved: tuple[Stretch, ...]  # the mount or its daemon waited for a core longer than it had one
+    late: tuple[Stretch, ...]  # scheduler lag in the mount, during which requests waited in the kernel
+    starved: tuple[Stretch, ...]  # the mount or its daemon spent longer waiting for a core than running
     away: tuple[Stretch, ...]  # there was no connection to a daemon
     operations: tuple[OperationTimes, ...]
     requesters: tuple[Requester, ...]
     figures: MountFigures
     exclusive: bool
-    tasks: int = 0  # of trio, that live
+    tasks: int = 0  # live trio tasks
 
 
 def decode_question(body: bytes | bytearray) -> Question:
-    """Read what a mount is asked.
+    """Decode a diagnostics request.
 
     Raises:
-        BadRequest: it is no question.
+        BadRequest: the request is malformed.
     """
     try:
         return msgspec.msgpack.decode(body, type=Question)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a question: {error}") from error
+        raise BadRequest(f"invalid diagnostics request: {error}") from error
 
 
 def decode_look(body: bytes | bytearray) -> Look:
-    """Read what a mount answers.
+    """Decode a diagnostics reply.
 
     Raises:
-        BadRequest: it is no look.
+        BadRequest: the reply is malformed.
     """
     try:
         return msgspec.msgpack.decode(body, type=Look)
     except UNDECODABLE as error:
-        raise BadRequest(f"not a look: {error}") from error
+        raise BadRequest(f"invalid diagnostics reply: {error}") from error
 
 
 def address_of(device: str) -> bytes:
-    """Where the mount with a device number (as mountinfo has it) answers: a socket without a file."""
+    """Return the abstract socket address of the mount with this device number, in mountinfo format."""
     return b"\0dwfs/" + device.encode("ascii")

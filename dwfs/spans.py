@@ -1,4 +1,4 @@
-"""Stretches of time as one set, which answers how much of another lies in it. Pure."""
+"""Sets of time intervals, with subtraction. Pure."""
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
@@ -8,7 +8,7 @@ Span: TypeAlias = tuple[float, float]
 
 
 class Spans:
-    """What overlaps counts once."""
+    """A union of time intervals; overlaps count once."""
 
     def __init__(self, spans: Iterable[Span]) -> None:
         self._spans: list[Span] = []
@@ -24,16 +24,16 @@ class Spans:
 
     @property
     def seconds(self) -> float:
-        """All of it."""
+        """The total duration."""
         return sum(ended - began for began, ended in self._spans)
 
     def behind(self, moment: float) -> Iterator[Span]:
-        """Those that end at that moment or later, in order."""
+        """Yield the intervals that end at or after `moment`, in order."""
         for place in range(bisect_left(self._ends, moment), len(self._spans)):
             yield self._spans[place]
 
     def without(self, other: "Spans") -> "Spans":
-        """What does not lie in the other."""
+        """Return this set minus `other`."""
         left: list[Span] = []
         for began, ended in self._spans:
             at = began

@@ -1,4 +1,7 @@
-"""What a process and the one that it starts agree on. Who only starts a mount need not load what serves one."""
+"""The startup protocol between a parent and its child process.
+
+It is a separate module so that starting a mount does not import the code that serves one.
+"""
 
 import os
 import sys
@@ -10,24 +13,24 @@ import msgspec
 
 
 class Started(msgspec.Struct, frozen=True):
-    """What the mount process says through the pipe, once: it serves, or `error` says why not."""
+    """The single startup message from the mount process: it is serving, or `error` says why not."""
 
     pid: int
     code: str = ""
     error: str = ""
     fault: bool = False
-    problems: tuple[str, ...] = ()  # of the volume: it serves all the same
+    problems: tuple[str, ...] = ()  # warnings about the volume, which did not prevent mounting
 
 
 def warn(problems: Iterable[str]) -> None:
-    """Tell who mounts what is wrong with the volume, a line each."""
-    with suppress(OSError):  # it is mounted all the same
+    """Print warnings about the volume to stderr, one per line."""
+    with suppress(OSError):  # the mount has succeeded regardless
         for problem in problems:
             sys.stderr.write(f"warning: {problem}\n")
         sys.stderr.flush()
 
 
 def environment() -> dict[str, str]:
-    """The daemon's package lies beside this one; it need not be installed."""
+    """Return a child's environment, with PYTHONPATH set so that the packages need not be installed."""
     ours = str(Path(__file__).parent.parent)
     return os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, (ours, os.environ.get("PYTHONPATH"))))}

@@ -1,6 +1,6 @@
-"""`dwfs top`: what each mount does and waits for, once or live until somebody types q.
+"""`dwfs top`: the activity of each mount, printed once or refreshed until the user presses q.
 
-Rule: a mount that does not answer is shown as such, and one that has gone is left out.
+An unresponsive mount is shown as such. A mount that has disappeared is omitted.
 """
 
 import select
@@ -23,38 +23,38 @@ from dwfs.mounts import MountPoint
 from dwfs.slowness import Look
 
 _EVERY_S: Final = 1.0
-_BETWEEN_S: Final = 0.01  # two looks at least, by the mount's own clock: what is less tells nothing
-_LAST_S: Final = 60.0  # that causes are looked for in
-_OTHER_SCREEN: Final = "\x1b[?1049h\x1b[?25l"  # where nothing scrolls, without a cursor
+_BETWEEN_S: Final = 0.01  # minimum time between snapshots, on the mount's clock, for meaningful rates
+_LAST_S: Final = 60.0  # period analyzed for causes of slowness
+_OTHER_SCREEN: Final = "\x1b[?1049h\x1b[?25l"  # alternate screen, cursor hidden
 _BACK: Final = "\x1b[?25h\x1b[?1049l"
 _FROM_THE_TOP: Final = "\x1b[H\x1b[J"
 
 
 class MountActivity(msgspec.Struct, frozen=True):
-    """Of one mount; `activity`: None if it does not answer."""
+    """The state of one mount. `activity` is None if the mount is not responding."""
 
     mountpoint: str
     slow: bool
-    cause: str  # as `dwfs why-slow` names it; empty: nothing is slow
+    cause: str  # as reported by `dwfs why-slow`; empty if nothing is slow
     summary: str
     activity: Activity | None
 
 
 class Top(msgspec.Struct, frozen=True):
-    """The answer."""
+    """The output of `dwfs top`."""
 
     mounts: tuple[MountActivity, ...]
 
 
 @attrs.define
 class Watching:
-    """The mounts that are meant, with the last look at each."""
+    """The selected mounts, with the previous snapshot of each."""
 
     mounts: Sequence[MountPoint]
     _looks: dict[str, Look] = attrs.field(factory=dict)
 
     def look(self) -> Top:
-        """What they have done since the last look. Raises DwError: none can be asked."""
+        """Return the activity since the previous call. Raises DwError if no mount can be queried."""
         return Top(of_each(self.mounts, self._look_at))
 
     def _look_at(self, mount: MountPoint) -> MountActivity:
@@ -68,7 +68,7 @@ class Watching:
 
 
 def top_once(mounts: Sequence[MountPoint]) -> Top:
-    """Of one second."""
+    """Return the activity over one second."""
     watching = Watching(mounts)
     watching.look()
     time.sleep(_EVERY_S)
@@ -76,7 +76,7 @@ def top_once(mounts: Sequence[MountPoint]) -> Top:
 
 
 def top_live(mounts: Sequence[MountPoint]) -> None:
-    """Until somebody has seen enough."""
+    """Refresh the display until the user presses q or Escape."""
     watching = Watching(mounts)
     with _screen() as typed:
         while True:
@@ -88,7 +88,7 @@ def top_live(mounts: Sequence[MountPoint]) -> None:
 
 
 def shown_top(top: Top) -> Iterator[str]:
-    """For people, a mount below the other."""
+    """Yield human-readable lines, one mount after another."""
     for one in top.mounts:
         yield f"{one.mountpoint}: {one.summary}"
         if one.activity is not None:
@@ -97,7 +97,7 @@ def shown_top(top: Top) -> Iterator[str]:
 
 @contextmanager
 def _screen() -> Iterator[Callable[[float], str]]:
-    """A screen of its own, and what waits there for a key; empty: none came."""
+    """Switch to the alternate screen; yield a function that waits for a key and returns "" on timeout."""
     before = termios.tcgetattr(sys.stdin)
     tty.setcbreak(sys.stdin)
     _write(_OTHER_SCREEN)

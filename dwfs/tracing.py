@@ -1,10 +1,11 @@
-"""What this process traces of the kernel's requests: one process is one mount, so there is one tracer.
+"""Tracing of kernel requests. There is one tracer per mount process.
 
-Rules: an operation that calls the daemon keeps which calls it made and how long they took, in a list that nobody looks
-at if it was neither drawn nor slow nor failed; one that calls nobody mostly never comes here (ADR 19).
-An operation that is drawn says so in its calls; one that turns out slow or failed gets its spans from what
-was kept, under the ids that the daemon computes as well (dwd.model.trace) for its longest call. While one is
-under way that needs end(), none counts as plain.
+An operation that calls the daemon records its calls and their durations. The record is discarded unless the operation
+is sampled, slow or failed. An operation that makes no call usually bypasses this module (ADR 19).
+
+A sampled operation sends its trace context with each call. A slow or failed operation gets its spans afterward from the
+record, under the ids that the daemon also derives for its longest call (dwd.model.trace). While an operation that needs
+`Tracer.end` is in progress, no request counts as plain (see dwfs.metering).
 """
 
 import math
@@ -31,16 +32,17 @@ from dwd.wire.messages import TracingWanted
 from dwfs.calls import Call
 from dwfs.watch import REQUESTS
 
-SPANS_MAX: Final = 1024  # that wait to be told; more are dropped, and counted
-PLAIN_S: Final = 0.0005  # a request that takes so long is never plain (dwfs.metering)
-_CALLS_MAX: Final = 16  # of one operation
+SPANS_MAX: Final = 1024  # queued for export; further spans are dropped and counted
+PLAIN_S: Final = 0.0005  # a request that takes this long is never plain (dwfs.metering)
+_CALLS_MAX: Final = 16  # recorded per operation
 _NS: Final = 1e9
 _NEVER: Final = 1 << 29  # operations
-_Call = tuple[int, type, float, float, DwError | None]  # correlation, kind, when it began and ended by perf_counter
+# correlation id, request type, start and end by perf_counter, error
+_Call = tuple[int, type, float, float, DwError | None]
 
 
 class Kept:
-    """What is kept of an operation that is under way."""
+    """The trace state of an operation in progress."""
 
     __slots__ = ("active", "calls")
 
@@ -49,7 +51,7 @@ class Kept:
         self.calls: list[_Call] = []
 
     def called(self, call: Call, began: float, ended: float) -> None:
-        """A call is over."""
+        """Record a completed call."""
         if len(self.calls) < _CALLS_MAX:
             self.calls.append((call.correlation, type(call.request), began, ended, call.failure))
 
@@ -58,22 +60,22 @@ KEPT: Final[ContextVar[Kept | None]] = ContextVar("KEPT", default=None)
 
 
 class Tracer:
-    """The port Sink of a mount. Off until a daemon wants to hear of traces."""
+    """The mount's implementation of the `Sink` port. It is off until a daemon requests traces."""
 
     def __init__(self) -> None:
         self.is_on = False
-        self.own_rate: float | None = None  # goes before what the daemon says
+        self.own_rate: float | None = None  # overrides the daemon's sampling rate
         self.slow_s = math.inf
         self.dropped = 0
         self._rate = 0.0
         self._plain_s_max = PLAIN_S
         self._youngest: Kept | None = None
-        self._kept_at = self._kept_before_at = -math.inf  # when that was made, and the one before it
+        self._kept_at = self._kept_before_at = -math.inf  # creation times of the two newest records
         self._session = b""
         self._spans: deque[Span] = deque()
 
     def welcomed(self, wanted: TracingWanted | None, session: bytes) -> None:
-        """A daemon says what it wants."""
+        """Apply the tracing settings from the daemon's `Welcome`."""
         self.is_on = wanted is not None
         if wanted is None:
             self._rate = 0.0
@@ -85,21 +87,21 @@ class Tracer:
         self._session = session
 
     def begin(self, *, is_drawn: bool = False) -> None:
-        """An operation begins, and has its chance unless undrawn() chose it; what its task calls belongs to it."""
+        """Start an operation in the current task, and sample it at random unless `is_drawn` forces sampling."""
         REQUESTS.plain_s = 0.0
-        if self._rate and (is_drawn or random.random() < self._rate):  # noqa: S311 - no secret
-            ids = random.randbytes(TRACE_BYTES + SPAN_BYTES)  # noqa: S311 - no secret
+        if self._rate and (is_drawn or random.random() < self._rate):  # noqa: S311  # not security-sensitive
+            ids = random.randbytes(TRACE_BYTES + SPAN_BYTES)  # noqa: S311  # not security-sensitive
             self._keep(Kept(Active(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
 
     def kept(self) -> Kept | None:
-        """Of the operation in hand, and of the tasks that it starts from now on; None: nothing is traced."""
+        """Return the current operation's trace state, which new tasks inherit, or None if tracing is off."""
         if not self.is_on:
             return None
         REQUESTS.plain_s = 0.0
         return KEPT.get() or self._keep(Kept(None))
 
     def end(self, name: str, took: float, failure: str) -> None:
-        """The operation in hand is over; `took` in seconds."""
+        """End the current operation, which took `took` seconds."""
         kept = KEPT.get()
         if kept is not None:
             KEPT.set(None)
@@ -107,7 +109,7 @@ class Tracer:
             self._tell(kept or Kept(None), name, took, failure)
         if kept is self._youngest:
             self._youngest, self._kept_at = None, self._kept_before_at
-        # Another operation may end yet that has kept something, and is quick enough to pass for plain.
+        # Another operation with trace state may still finish quickly enough to be mistaken for plain.
         REQUESTS.plain_s = 0.0 if time.perf_counter() < self._kept_at + PLAIN_S else self._plain_s_max
 
     def _keep(self, kept: Kept) -> Kept:
@@ -129,49 +131,49 @@ class Tracer:
             return kept.active.trace, kept.active.id
         if not kept.calls:
             return os.urandom(TRACE_BYTES), os.urandom(SPAN_BYTES)
-        longest, *_ = max(kept.calls, key=lambda call: call[3] - call[2])  # the daemon told of that one, too
+        longest, *_ = max(kept.calls, key=lambda call: call[3] - call[2])  # the daemon has exported that call too
         return trace_of(derived_context(self._session, longest)), self.new_id()
 
     def context(self, active: Active, correlation: int) -> bytes:
-        """What a call of an operation that was drawn is to carry."""
+        """Return the trace context for a call of a sampled operation."""
         return active.trace + span_of(derived_context(self._session, correlation))
 
     def undrawn(self) -> int:
-        """How many operations go by before the next that is traced: geometric, so that each has the same chance."""
+        """Return how many operations to skip before the next sample; geometric, so each has the same chance."""
         if self._rate <= 0.0:
             return _NEVER
         if self._rate >= 1.0:
             return 0
-        chance = 1.0 - random.random()  # noqa: S311 - no secret
+        chance = 1.0 - random.random()  # noqa: S311  # not security-sensitive
         return int(min(_NEVER, math.log(chance) / math.log1p(-self._rate)))
 
     def now_ns(self) -> int:
-        """The time of day."""
+        """Return the wall-clock time in nanoseconds."""
         return time.time_ns()
 
     def new_id(self) -> bytes:
-        """Of a span."""
+        """Return a new span id."""
         return os.urandom(SPAN_BYTES)
 
     def record(self, span: Span) -> None:
-        """Keep a span until it is told."""
+        """Queue a span for export, or drop it if the queue is full."""
         if len(self._spans) < SPANS_MAX:
             self._spans.append(span)
         else:
             self.dropped += 1
 
     def take(self, most: int) -> Sequence[Span]:
-        """Spans that are to be told."""
+        """Remove and return up to `most` queued spans."""
         return tuple(self._spans.popleft() for _ in range(min(most, len(self._spans))))
 
     @property
     def has_news(self) -> bool:
-        """Whether there is something to tell."""
+        """Whether there are spans or a drop count to export."""
         return bool(self._spans) or bool(self.dropped)
 
 
 def _code(failure: DwError | None) -> str:
-    """An errno of POSIX is an answer, and no failure."""
+    """Return the error code for a span. A POSIX errno is a normal result, not a failure."""
     return "" if failure is None or isinstance(failure, NamespaceRefusal) else failure.code
 
 

@@ -1,18 +1,18 @@
-"""Asks the kernel to leave the umask to us (FUSE_DONT_MASK), as pyfuse3 cannot: by a say in libfuse's answer to INIT.
+"""Hook into libfuse's INIT reply, to set flags that pyfuse3 cannot (see dwfs.init_answer).
 
-And to look up names of one directory side by side (FUSE_PARALLEL_DIROPS): dwfs/init_answer.py says why.
+The main ones are FUSE_DONT_MASK and FUSE_PARALLEL_DIROPS. The umask must be ignored in a directory with a default ACL,
+and only `apply` knows whether there is one. Without FUSE_DONT_MASK the kernel applies the umask itself, and the
+original mode cannot be recovered.
 
-Where a directory has a default ACL the umask does not count, and only apply() knows whether it has one. Unless asked,
-the kernel takes the umask off the mode, and what it took cannot be known.
+After libfuse has mounted, the kernel's INIT is pending on its descriptor. Until INIT is answered, that descriptor
+number is redirected to one end of a socket pair, on which libfuse reads INIT and replies. The reply is forwarded to the
+kernel with the extra flags, and the descriptor is restored. pyfuse3's loop calls its wait function (dwfs.polling)
+before every request. The first call lets it read from the socket; by the second, INIT has been answered, because the
+loop awaits nothing in between.
 
-How: libfuse has mounted, and the kernel's INIT waits in its descriptor. Until INIT is answered, that number stands for
-one end of a pair of sockets. libfuse reads INIT there, and answers there; the answer goes on to the kernel with these
-bits, and the number stands for the kernel's descriptor again. pyfuse3's loop calls its wait (dwfs.polling) before every
-request: the first call sends it to the socket; at the second INIT has been answered, for it awaits nothing in between.
-
-Rules: what is not as expected goes on unchanged, with a warning in the log: the mount then works, applies the umask
-everywhere, and has one lookup of a directory at a time. Nothing waits but for the INIT that the kernel sends with the
-mount, and that not for long.
+Anything unexpected is passed through unchanged, with a warning in the log. The mount then still works, but always
+applies the umask and serializes lookups within a directory. The only wait is for the INIT that the kernel sends at
+mount time, and it has a short timeout.
 """
 
 import contextlib
@@ -29,19 +29,19 @@ from dwfs.init_answer import with_our_wishes
 from dwfs.polling import FUNCTION
 
 _INIT_MS_MAX: Final = 5_000
-_MESSAGE_BYTES_MAX: Final = 64 * 1024  # of INIT or its answer; the kernel wants room for 8 KiB at least
-_STAYS: Final = "the umask is applied in directories with a default ACL, too"
+_MESSAGE_BYTES_MAX: Final = 64 * 1024  # for INIT or its reply; the kernel requires a buffer of at least 8 KiB
+_STAYS: Final = "the umask will be applied even in directories with a default ACL"
 
 log = logging.getLogger(__name__)
 
 
 class InitRelay:
-    """Stands between the kernel and libfuse until INIT is answered."""
+    """Relay between the kernel and libfuse until INIT is answered."""
 
     def __init__(
         self, descriptor: int, kernel: int, ours: socket.socket, init: bytes, proceed: Callable[[], Awaitable[bool]]
     ) -> None:
-        self._descriptor = descriptor  # libfuse's: the other end of `ours`
+        self._descriptor = descriptor  # libfuse's descriptor: the other end of `ours`
         self._kernel = kernel
         self._ours = ours
         self._init = init
@@ -50,7 +50,7 @@ class InitRelay:
         self._ended = False
 
     async def wait(self) -> bool:
-        """In place of the wait for requests, until INIT is answered."""
+        """Replace the wait for kernel requests until INIT is answered."""
         if not self._handed:
             self._handed = True
             return True
@@ -58,7 +58,7 @@ class InitRelay:
         return await self._proceed()
 
     def end(self) -> None:
-        """Pass the answer on, if there is one, and give libfuse the kernel's descriptor back."""
+        """Forward the INIT reply, if any, and restore libfuse's kernel descriptor."""
         if self._ended:
             return
         self._ended = True
@@ -66,7 +66,7 @@ class InitRelay:
         try:
             self._pass_on()
         except OSError as error:
-            log.warning("the kernel did not get an answer to its INIT: %s", error)  # the mount has ended already
+            log.warning("could not send the INIT reply to the kernel: %s", error)  # the mount has ended already
         finally:
             os.dup2(self._kernel, self._descriptor, inheritable=False)
             os.close(self._kernel)
@@ -76,14 +76,17 @@ class InitRelay:
         answer = self._ours.recv(_MESSAGE_BYTES_MAX, socket.MSG_DONTWAIT)
         changed = with_our_wishes(self._init, answer)
         if changed is None:
-            log.warning("%s: INIT and its answer are not as expected", _STAYS)
+            log.warning("%s: unexpected INIT request or reply", _STAYS)
         os.write(self._kernel, changed or answer)
 
 
 def install(descriptor: int | None) -> InitRelay | None:
-    """Between pyfuse3.init() and main(), on the descriptor of dwfs.polling; None: the umask stays with the kernel."""
+    """Install the relay on the descriptor from dwfs.polling; return None if that is not possible.
+
+    Call this between `pyfuse3.init` and `pyfuse3.main`. Without the relay, the kernel applies the umask.
+    """
     if descriptor is None:
-        log.warning("%s: pyfuse3 has no %s any more, or another session", _STAYS, FUNCTION)
+        log.warning("%s: pyfuse3 no longer has %s, or there is more than one FUSE session", _STAYS, FUNCTION)
         return None
     try:
         relay = _relay(descriptor)
@@ -95,10 +98,10 @@ def install(descriptor: int | None) -> InitRelay | None:
 
 
 def _relay(descriptor: int) -> InitRelay:
-    """Put a socket in the place of the kernel, and INIT into it.
+    """Replace the kernel descriptor with a socket, and write the INIT request to it.
 
     Raises:
-        OSError: the descriptor is the kernel's as before, and INIT has not been taken.
+        OSError: the descriptor is unchanged, and INIT has not been consumed.
     """
     with contextlib.ExitStack() as undo:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

@@ -1,4 +1,4 @@
-"""`dwfs umount`: take a mount away, and wait until its process has flushed everything and ended."""
+"""`dwfs umount`: unmounts, then waits until the mount process has flushed its data and exited."""
 
 import contextlib
 import shlex
@@ -13,8 +13,8 @@ from dwd.model.errors import Fault, Refusal
 from dwfs.aborting import abort_if_killed
 from dwfs.mounts import TYPES, MountPoint, NotMounted, find_mount, open_lock, processes_that_see, wait_until_free
 
-_FLUSH_S_MAX: Final = 330.0  # what app gives the last flush, and a little
-_ELSEWHERE_S: Final = 10.0  # that a flush may take before anybody looks for another reason: it begins after a second
+_FLUSH_S_MAX: Final = 330.0  # slightly more than the final flush timeout in dwfs.app
+_ELSEWHERE_S: Final = 10.0  # wait before checking other mount namespaces; a flush starts within a second
 _NAMED_MAX: Final = 3
 _LOSS_BYTES_MAX: Final = 1024
 _BUSY_S_MAX: Final = 1.0
@@ -22,41 +22,41 @@ _BUSY_PAUSE_S: Final = 0.05
 
 
 class MountBusy(Refusal):
-    """Somebody uses the mount."""
+    """The mount is in use."""
 
     code = "mount-busy"
 
 
 class StillFlushing(Fault):
-    """It is unmounted, and its process has not sent everything yet."""
+    """The file system is unmounted, but its process is still flushing data."""
 
     code = "still-flushing"
 
 
 class HeldElsewhere(Fault):
-    """It is unmounted here, but not in another mount namespace, so its process cannot end."""
+    """The file system is still mounted in another mount namespace, so its process cannot exit."""
 
     code = "held-elsewhere"
 
 
 class WritesLost(Fault):
-    """It is unmounted, and not all that was written to it is known to be safe."""
+    """The file system is unmounted, but some written data is not known to be durable."""
 
     code = "writes-lost"
 
 
 def unmount(mountpoint: Path, *, lazy: bool) -> None:
-    """Unmount, and wait until what was written is safe.
+    """Unmount and, unless `lazy` is set, wait until all written data is durable.
 
     Raises:
-        NotMounted, MountBusy, StillFlushing, HeldElsewhere, WritesLost: with what to do.
+        NotMounted, MountBusy, StillFlushing, HeldElsewhere, WritesLost: with a remedy in the message.
     """
     mount = find_mount(mountpoint)
     if mount is None or mount.type not in TYPES:
         what = "nothing is mounted there" if mount is None else f"a file system of type {mount.type} is mounted there"
-        raise NotMounted(f"{mountpoint}: {what}; `findmnt -t fuse.dwfs` lists the mounts of dwfs")
+        raise NotMounted(f"{mountpoint}: {what}; `findmnt -t fuse.dwfs` lists the dwfs mounts")
     abort_if_killed(mount)
-    lock = open_lock(mountpoint)  # now: as soon as it is unmounted, somebody may mount there again
+    lock = open_lock(mountpoint)  # open it first: after the unmount, another process may mount there
     with lock or contextlib.nullcontext():
         _while_busy(partial(_fusermount, mountpoint, lazy=lazy))
         if not lazy and lock is not None:
@@ -66,19 +66,20 @@ def unmount(mountpoint: Path, *, lazy: bool) -> None:
 
 
 def _wait(lock: IO[bytes], mount: MountPoint) -> None:
-    """Until its process has ended. A copy of the mount in another namespace (a container's) keeps it from that."""
+    """Wait for the mount process to exit. A copy of the mount in another mount namespace prevents that."""
     if wait_until_free(lock, mount.path, _ELSEWHERE_S):
         return
     holders = processes_that_see(mount.device)
     if holders:
         raise HeldElsewhere(
-            f"{mount.path} is unmounted here, but other mount namespaces still have it: those of {_named(holders)}. "
-            "Its process goes on, sends what was written, and ends when it is unmounted there or they have ended"
+            f"{mount.path} is unmounted here, but is still mounted in the mount namespaces of {_named(holders)}. "
+            "The mount process keeps flushing written data, and exits once it is unmounted there or those "
+            "processes exit"
         )
     if not wait_until_free(lock, mount.path, _FLUSH_S_MAX - _ELSEWHERE_S):
         raise StillFlushing(
-            f"{mount.path} is unmounted, but its process still sends data after {_FLUSH_S_MAX:.0f} s; "
-            f"see dwfs.log in the data folder ({mount.source})"
+            f"{mount.path} is unmounted, but its process is still flushing data after {_FLUSH_S_MAX:.0f} s; see "
+            f"dwfs.log in the data directory ({mount.source})"
         )
 
 
@@ -89,7 +90,7 @@ def _named(processes: Sequence[tuple[int, str]]) -> str:
 
 
 def _while_busy(attempt: Callable[[], None]) -> None:
-    """Try for a moment: somebody's `df`, or what watches disks, holds each mount while it looks at it."""
+    """Retry briefly while the mount is busy: `df` and disk monitors hold each mount as they inspect it."""
     deadline = time.monotonic() + _BUSY_S_MAX
     while True:
         try:
@@ -114,6 +115,7 @@ def _fusermount(mountpoint: Path, *, lazy: bool) -> None:
         said = done.stderr.decode(errors="replace").strip()
         if "busy" in said.lower():
             raise MountBusy(
-                f"{mountpoint} is in use: `fuser -vm {shlex.quote(str(mountpoint))}` shows by whom; or add --lazy"
+                f"{mountpoint} is in use: run `fuser -vm {shlex.quote(str(mountpoint))}` to list the processes, "
+                "or add --lazy"
             )
-        raise Fault(f"{mountpoint} was not unmounted: {said or f'fusermount3 ended with {done.returncode}'}")
+        raise Fault(f"{mountpoint} was not unmounted: {said or f'fusermount3 exited with status {done.returncode}'}")

@@ -1,8 +1,8 @@
-"""Both descriptors on which work arrives, the kernel's and the daemon's, looked at without trio.
+"""Polling of the FUSE descriptor and the daemon socket outside trio.
 
-Parking a task in trio and waking it costs more than most requests take. Whoever waits here instead
-first spins for a moment, then sleeps in the kernel for a moment, and gives up: then it must park.
-It looks at both descriptors, so that what one of them brings never waits for the other.
+Parking and waking a trio task takes longer than most requests. A caller that waits here spins briefly, then sleeps
+briefly in poll(2), and must park if nothing has arrived. Both descriptors are polled, so input on one never waits for
+the other.
 """
 
 import select
@@ -13,19 +13,19 @@ import attrs
 
 from dwfs.cache.spinning import SpinPolicy
 
-SPIN_S: Final = 60e-6  # busy: longer than a program takes between two calls, or the daemon for what needs no disk
-SLEEP_MS: Final = 2  # asleep; what only trio knows of (timers, threads) waits so long at most
+SPIN_S: Final = 60e-6  # busy phase: longer than a program's gap between calls, or a daemon reply without disk I/O
+SLEEP_MS: Final = 2  # sleep phase: the longest that trio's timers and threads are delayed
 
 
 @attrs.define
 class Requests(SpinPolicy):
-    """Of the wait for the kernel, of which a process has one: it knows when the last request came.
+    """The process-wide spin policy for kernel requests, which knows when the last request arrived.
 
-    What is asked about every request lies here, too: the wait has just had this in hand, and any other object would
-    have to be fetched from memory (ADR 19).
+    The threshold checked on every request is stored here too. The wait has just touched this object, and any other
+    would cost a CPU cache miss (ADR 19).
     """
 
-    plain_s: float = 0.0  # one that takes less needs nothing at its end; set by dwfs.tracing
+    plain_s: float = 0.0  # a faster request needs no work at its end; set by dwfs.tracing
 
 
 REQUESTS: Final = Requests()
@@ -33,7 +33,7 @@ REQUESTS: Final = Requests()
 
 @attrs.frozen
 class Ready:
-    """What can be read."""
+    """Which descriptors are readable."""
 
     kernel: bool
     daemon: bool
@@ -46,7 +46,7 @@ _BOTH: Final = Ready(kernel=True, daemon=True)
 
 
 class Watch:
-    """Looks at the kernel's and the daemon's descriptor."""
+    """Poller for the FUSE descriptor and the daemon socket."""
 
     def __init__(self) -> None:
         self._poll = select.poll()
@@ -54,12 +54,12 @@ class Watch:
         self._daemon: int | None = None
 
     def set_kernel(self, descriptor: int) -> None:
-        """The FUSE session's descriptor."""
+        """Register the FUSE session's descriptor."""
         self._kernel = descriptor
         self._poll.register(descriptor, select.POLLIN)
 
     def set_daemon(self, descriptor: int | None) -> None:
-        """The connection's descriptor, while there is one."""
+        """Register the daemon connection's descriptor, or remove it with None."""
         if self._daemon is not None:
             self._poll.unregister(self._daemon)
         self._daemon = descriptor
@@ -67,7 +67,7 @@ class Watch:
             self._poll.register(descriptor, select.POLLIN)
 
     def look(self, timeout_ms: int = 0) -> Ready:
-        """What can be read now, or within the time."""
+        """Return which descriptors are readable, waiting up to `timeout_ms`."""
         found = self._poll.poll(timeout_ms)
         if not found:
             return NOTHING
@@ -76,11 +76,11 @@ class Watch:
         return KERNEL if found[0][0] == self._kernel else _DAEMON
 
     def wait(self, policy: SpinPolicy) -> Ready:
-        """What comes next, if the policy thinks that it comes soon; nothing if it did not."""
+        """Wait briefly for input if the policy expects some; return NOTHING if none arrives."""
         return self.wait_busily(policy) or self.wait_asleep(policy)
 
     def wait_busily(self, policy: SpinPolicy) -> Ready | None:
-        """What comes at once; None: wait_asleep() is to follow."""
+        """Run the busy phase of a wait; return None if the caller should continue with `wait_asleep`."""
         if not policy.spins:
             return NOTHING
         if not policy.begin():
@@ -93,7 +93,7 @@ class Watch:
         return ready
 
     def wait_asleep(self, policy: SpinPolicy) -> Ready:
-        """What comes soon."""
+        """Run the sleep phase of a wait, for up to SLEEP_MS."""
         ready = self.look(SLEEP_MS)
         if ready is NOTHING:
             policy.missed()

@@ -1,4 +1,4 @@
-"""`dwfs why-slow`: asks each mount that is meant, has it judged, and says it in words."""
+"""`dwfs why-slow`: queries the selected mounts, diagnoses them and formats the result."""
 
 import os
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from dwfs.slowness import Look
 
 @attrs.frozen
 class Subject:
-    """Whose operations are meant: all, those of a process, or those about what lies at a path."""
+    """The operations to analyze: all, those of one process, or those on one path."""
 
     mounts: tuple[MountPoint, ...]
     pid: int = 0
@@ -22,14 +22,14 @@ class Subject:
 
 
 class MountVerdict(Verdict, frozen=True, kw_only=True):
-    """What is said of one mount; `of_all`: what lies at the path was not found out, so it is of the whole mount."""
+    """The diagnosis of one mount. `of_all` means that the path was not resolved, so it covers the whole mount."""
 
     mountpoint: str
     of_all: bool = False
 
 
 class WhySlow(msgspec.Struct, frozen=True):
-    """The answer; `last`: the seconds that were asked about."""
+    """The output of `dwfs why-slow`. `last` is the analyzed period in seconds."""
 
     slow: bool
     last: float
@@ -37,10 +37,10 @@ class WhySlow(msgspec.Struct, frozen=True):
 
 
 def subject_of(where: str | None) -> Subject:
-    """A number is a process, unless a file is called so.
+    """Parse the PATH|PID argument. A number is a pid, unless a file of that name exists.
 
     Raises:
-        NotMounted: it is on none of ours, or there is none.
+        NotMounted: the path is not on a dwfs mount, or nothing is mounted.
     """
     if where is None or (where.isdecimal() and not os.path.lexists(where)):
         return Subject(mounts_of(None), int(where or 0))
@@ -49,7 +49,7 @@ def subject_of(where: str | None) -> Subject:
 
 
 def why_slow(subject: Subject, last_s: float) -> WhySlow:
-    """Ask and judge. Raises DwError: no mount that is meant can be asked."""
+    """Query and diagnose the selected mounts. Raises DwError if none can be queried."""
     found = of_each(subject.mounts, lambda mount: _verdict(mount, subject, last_s))
     return WhySlow(any(one.slow for one in found), last_s, found)
 
@@ -62,11 +62,11 @@ def _verdict(mount: MountPoint, subject: Subject, last_s: float) -> MountVerdict
 
 
 def lines_of(answer: WhySlow) -> Iterator[str]:
-    """For people: the sentence, what to do, then the figures."""
+    """Yield human-readable lines: the summary, the remedy, then the measurements."""
     for one in answer.mounts:
         yield f"{one.mountpoint}: {one.summary}"
         if one.of_all:
-            yield "  what lies at the path could not be found out: this is of the whole mount"
+            yield "  the path could not be resolved, so this covers the whole mount"
         if one.remedy:
             yield f"  {one.remedy}"
         if one.slow and one.shares:
@@ -77,5 +77,5 @@ def lines_of(answer: WhySlow) -> Iterator[str]:
 def _line(one: Example) -> str:
     about = f" {one.name}" if one.name else f" of inode {one.inode}" if one.inode else ""
     who = f" by {one.program or 'process'} ({one.pid})" if one.pid else ""
-    when = "and lasts" if one.lasts else f"{one.ago:.0f} s ago"
+    when = "still in progress" if one.lasts else f"{one.ago:.0f} s ago"
     return f"{one.seconds:.2f} s  {one.operation}{about}{who}, {when}"

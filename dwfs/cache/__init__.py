@@ -1,4 +1,4 @@
-"""What the mount remembers, and what it decides from it: no I/O, no clock, no trio.
+"""Cache structures and policies of the mount. Pure: no I/O, no clock, no trio.
 
-Times come in as arguments; plans go out as values, and dwfs.engine performs them.
+Times are passed as arguments. Decisions are returned as values, and dwfs.engine carries them out.
 """

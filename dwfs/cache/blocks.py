@@ -1,9 +1,9 @@
-"""Blocks of files around what was read, in bounded memory: small reads come in company.
+"""Size-limited memory cache of the file blocks around recent reads, since small reads tend to cluster.
 
-Blocks are bound to the log index of their inode's last change (DESIGN D3), so they are never stale: bytes that
-landed since, here or by a truncate, gave the inode another index. Those of an older change, and of a file that is
-gone, are let go at once: nobody will ask for them, and memory is for what is alive. Where it is known what the change
-was, they follow it: a database reads its first page again after each transaction.
+Blocks are keyed by revision (the log index of the inode's last change), so they are never stale: any later write or
+truncate gives the inode a new revision. Blocks of an older revision or of a deleted file are freed immediately. If the
+content of a change is known, the blocks are updated in place instead, because a database rereads its first page after
+each transaction.
 """
 
 from typing import Final
@@ -15,20 +15,20 @@ from dwd.model.inode import Inode
 from dwd.model.units import KIB, MIB, div_ceil
 from dwfs.cache.ranges import Ranges
 
-BLOCK_BYTES: Final = 64 * KIB  # fetched for a small read; four times the least that the daemon verifies
-SMALL_BYTES_MAX: Final = 32 * KIB  # a larger read fetches what it asks for and no more
-CACHE_BYTES_MAX: Final = 96 * MIB  # unless told; shed the least recently used; beside 64 MiB of dirty data
-KEEPING_BYTES: Final = 450  # what CPython takes for a small file with a block, beyond its content (measured)
+BLOCK_BYTES: Final = 64 * KIB  # fetched for a small read; four times the daemon's checksum unit
+SMALL_BYTES_MAX: Final = 32 * KIB  # a larger read fetches only the requested range
+CACHE_BYTES_MAX: Final = 96 * MIB  # default; LRU eviction; in addition to 64 MiB of dirty data
+KEEPING_BYTES: Final = 450  # measured CPython overhead of a small file with one block
 
 
 @attrs.define(eq=False)
 class _File:
     changed: LogIndex
-    blocks: dict[int, bytes] = attrs.field(factory=dict)  # by their place, least recently used first
+    blocks: dict[int, bytes] = attrs.field(factory=dict)  # by block index, least recently used first
 
 
 class BlockCache:
-    """The blocks by file, least recently used first."""
+    """LRU cache of blocks, grouped by file."""
 
     def __init__(self, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._files: dict[InodeNumber, _File] = {}
@@ -37,11 +37,11 @@ class BlockCache:
 
     @property
     def held_bytes(self) -> int:
-        """Memory that the blocks take, by the same estimate that the bound is held to."""
+        """Estimated memory use of the cached blocks, as counted against the limit."""
         return self._held
 
     def get(self, number: InodeNumber, index: int, changed: LogIndex) -> bytes | None:
-        """A block of an inode as it is since its last change."""
+        """Return a block of an inode at revision `changed`, or None if it is not cached."""
         file = self._file(number, changed)
         block = None if file is None else file.blocks.pop(index, None)
         if file is None or block is None:
@@ -50,7 +50,7 @@ class BlockCache:
         return block
 
     def put(self, number: InodeNumber, index: int, changed: LogIndex, data: bytes) -> None:
-        """Keep a block that was read when the inode's last change was at `changed`, or later."""
+        """Cache a block that was read at revision `changed` or later."""
         file = self._file(number, changed)
         if file is None:
             file = self._files[number] = _File(changed)
@@ -61,14 +61,14 @@ class BlockCache:
             self._shed()
 
     def follow(self, before: Inode, after: Inode, written: Ranges) -> None:
-        """A file has become another by these bytes alone: its blocks become others with it."""
+        """Update a file's cached blocks, given that `written` is the only change from `before` to `after`."""
         file = self._files.get(before.number)
         if file is None or file.changed != before.changed:
             return
         file.changed = after.changed
         touched = {index for piece in written for index in range(*_indexes(piece.start, piece.end))}
         if after.size > before.size:
-            touched.add(before.size // BLOCK_BYTES)  # it ended with the file
+            touched.add(before.size // BLOCK_BYTES)  # the old last block grows
         for index in touched & file.blocks.keys():
             start, old = index * BLOCK_BYTES, file.blocks[index]
             block = bytearray(min(BLOCK_BYTES, after.size - start))
@@ -80,13 +80,13 @@ class BlockCache:
             self._shed()
 
     def drop(self, number: InodeNumber) -> None:
-        """Forget a file."""
+        """Drop all blocks of a file."""
         file = self._files.pop(number, None)
         if file is not None:
             self._held -= sum(map(_cost, file.blocks.values()))
 
     def _file(self, number: InodeNumber, changed: LogIndex) -> _File | None:
-        """A file as it is since that change; it is now the most recently used."""
+        """Return a file's entry at revision `changed` and mark it most recently used."""
         file = self._files.get(number)
         if file is None or file.changed != changed:
             self.drop(number)

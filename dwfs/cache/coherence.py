@@ -1,9 +1,11 @@
-"""How long anything may be cached, and when the kernel's copies have run out.
+"""Cache coherence: what may be cached, for how long, and when the kernel's copies expire.
 
-Alone on the volume (exclusive), answers may be cached for CACHE_LIFETIME_S. After a recall nothing is
-cached any more, and the recall is answered once all that was handed out before has expired. Beside others,
-dwfs keeps what its leases cover, and the kernel only attributes: those can be taken from it at any time, a name not
-while its directory is locked by a call that may wait for the mount that waits for us.
+While the mount has exclusive access to the volume, the kernel may cache replies for CACHE_LIFETIME_S. After a recall
+nothing new is cached, and the recall is acknowledged once everything handed out earlier has expired.
+
+On a shared volume, dwfs caches what its leases cover, and the kernel caches only attributes. Attributes can be
+invalidated at any time. A directory entry cannot be while its directory is locked by a call, and that call may be
+waiting for a mount that is waiting for this one.
 """
 
 from typing import Final
@@ -11,11 +13,12 @@ from typing import Final
 from dwd.model.ids import InodeNumber
 from dwfs.cache.leases import Leases
 
-CACHE_LIFETIME_S: Final = 5.0  # of names, absent names and attributes in the kernel: how long a recall may take
+# for the kernel's entries, negative entries and attributes; bounds the duration of a recall
+CACHE_LIFETIME_S: Final = 5.0
 
 
 class Coherence:
-    """The state of one mount: exclusive until told otherwise. Times are monotonic seconds."""
+    """The caching state of one mount: exclusive or shared. Times are monotonic seconds."""
 
     def __init__(self, leases: Leases) -> None:
         self.leases = leases
@@ -25,36 +28,37 @@ class Coherence:
 
     @property
     def spell(self) -> int:
-        """Which time without others' changes this is, from 1; 0: they may change anything.
+        """The number of the current exclusive period, starting at 1; 0 while the volume is shared.
 
-        What the kernel learnt before it, and does not ask for again, may be old: how long an open file is, its pages.
+        Anything that the kernel cached before this period and does not revalidate may be stale, such as the size and
+        pages of an open file.
         """
         return self._spells if self.exclusive else 0
 
     def trusts(self, number: InodeNumber) -> bool:
-        """Whether what is known of an inode, and of its entries, may be an answer now."""
+        """Return whether the cached state of an inode and its entries may be used to answer a request."""
         return self.exclusive or self.leases.trusts(number)
 
     def may_keep(self, number: InodeNumber, asked: int) -> bool:
-        """Whether nobody else can have changed an inode since it was asked for, after so many changes."""
+        """Return whether no other mount can have changed an inode since a request sent at change `asked`."""
         return self.exclusive or self.leases.covers(number, asked)
 
     def lifetime(self, now: float) -> float:
-        """How long the kernel may cache the answer that is given now."""
+        """Return how long the kernel may cache a reply given now, and record its expiry."""
         if not self.exclusive:
             return 0.0
         self._expires = now + CACHE_LIFETIME_S
         return CACHE_LIFETIME_S
 
     def welcome(self, *, exclusive: bool) -> None:
-        """The daemon says whether other mounts change the volume; until now they may have."""
+        """Start a new period, exclusive or shared. Other mounts may have changed the volume before it."""
         self.exclusive = exclusive
         self._spells += 1
 
     def recall(self) -> None:
-        """Nothing is cached from now on, but under leases."""
+        """Give up exclusive access. From now on, only leased inodes are cached."""
         self.exclusive = False
 
     def expires(self) -> float:
-        """When the kernel will have forgotten all that it was allowed to cache."""
+        """Return the time by which everything that the kernel was allowed to cache has expired."""
         return self._expires

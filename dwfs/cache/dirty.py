@@ -1,13 +1,19 @@
-"""What has been written to this mount and is not stored yet, over all files, and how it is sent.
+"""The write-back buffer: data written to this mount and not yet stored, and how it is batched.
 
-Each file has ranges that wait and flights that are under way. A read sees the base, then what is in
-flight, then what waits; a flight's bytes stay readable until it has landed. Two flights of one file
-never overlap, so the order in which they land does not matter. plan() packs ranges of many files,
-in the order in which they became dirty, into flights of at most one segment; bytes of one flight have one protection.
-All files of a flight are of one realm, for it goes to one region: the home of that realm.
-And of one lease, or none: what must be sent before a lease is returned never waits for the lease of another mount.
+Each file has queued ranges and in-flight writes (`Flight`). A read sees the stored data, overlaid by in-flight data,
+overlaid by queued data. In-flight data stays readable until its write completes. In-flight writes of one file never
+overlap, so they may complete in any order.
 
-Bound: BYTES_MAX, what waits and what flies together; a writer who would exceed it waits (engine.flusher).
+`Dirty.plan` packs the ranges of many files, in the order in which they became dirty, into batches of at most one
+segment. Within a batch:
+
+- All data has the same protection.
+- All files are in the same realm, because the batch goes to that realm's primary region.
+- All files are under the same lease, or none, so that data that must be sent before a lease is returned never waits for
+  another mount's lease.
+
+Queued and in-flight data together are limited to BYTES_MAX. A writer that would exceed the limit waits (see
+dwfs.engine.flusher).
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,13 +31,14 @@ from dwd.namespace.commands import FileData
 from dwfs.cache.ranges import Piece, Ranges
 
 BYTES_MAX: Final = 64 * MIB
-_PIECE_OVERHEAD_BYTES: Final = 256  # what a piece and its places in the lists weigh: tiny writes are bounded too
-_FILE_OVERHEAD_BYTES: Final = 1 * KIB  # and what a file's own objects do
-_JOINED_BYTES_MAX: Final = 64 * KIB  # smaller pieces are copied together: a gathering write takes 1,024 buffers
+_PIECE_OVERHEAD_BYTES: Final = 256  # memory cost of a piece and its list entries, so that tiny writes are limited too
+_FILE_OVERHEAD_BYTES: Final = 1 * KIB  # memory cost of a file's own objects
+# smaller pieces are concatenated, because a vectored write takes at most 1,024 buffers
+_JOINED_BYTES_MAX: Final = 64 * KIB
 
 
 class Cargo(msgspec.Struct, eq=False):
-    """The part of a flight that belongs to one file."""
+    """One file's part of an in-flight write."""
 
     file: "DirtyFile"
     ranges: Ranges
@@ -40,36 +47,39 @@ class Cargo(msgspec.Struct, eq=False):
 
 
 class Flight(msgspec.Struct, eq=False):
-    """One Store that is under way; `weight` is what it counts against BYTES_MAX."""
+    """One `Store` request in flight. `weight` is the amount counted against BYTES_MAX."""
 
     cargo: list[Cargo]
     bytes: int
     weight: int
     landed: bool = False
-    logged: bool = False  # at level Eventual: on the leader's disk, and still to land
+    logged: bool = False  # at level Eventual: on the leader's disk, but not yet complete
 
 
 class DirtyFile(msgspec.Struct, eq=False):
-    """What one file has that is not stored. `since` is when its bytes became dirty; None when only times are late."""
+    """The unstored data and timestamps of one file.
+
+    `since` is the time at which its data became dirty, or None if only timestamps are pending.
+    """
 
     number: InodeNumber
     waiting: Ranges = msgspec.field(default_factory=Ranges)
     flights: list[Flight] = msgspec.field(default_factory=list)
     flying: list[Ranges] = msgspec.field(default_factory=list)
     since: float | None = None
-    mtime: int | None = None  # newer than what the daemon knows, or on its way there
+    mtime: int | None = None  # newer than the daemon's value, or in flight
     atime: int | None = None
-    mtime_waits: bool = False  # the next flight carries it
+    mtime_waits: bool = False  # to be sent with the next batch
     atime_waits: bool = False
-    held: int = 0  # an fsync sends this file itself
-    is_gone: bool = False  # it was removed, and nobody has it open
-    protection: Protection | None = None  # as the daemon last told it: a segment holds bytes of one protection
+    held: int = 0  # number of callers, such as fsync, that send this file themselves
+    is_gone: bool = False  # deleted and no longer open
+    protection: Protection | None = None  # as last reported by the daemon; a segment has a single protection
     realm: RealmId = ROOT_REALM  # likewise
-    lease: LeaseId = NO_LEASE  # under which it became dirty; that may have ended since
+    lease: LeaseId = NO_LEASE  # the lease under which it became dirty; may have ended since
 
     @property
     def end(self) -> int:
-        """Where its last unstored byte ends."""
+        """The offset just past the last unstored byte."""
         end = self.waiting.end
         for ranges in self.flying:
             end = max(end, ranges.end)
@@ -77,7 +87,7 @@ class DirtyFile(msgspec.Struct, eq=False):
 
     @property
     def bytes(self) -> int:
-        """How many bytes are not stored."""
+        """The number of unstored bytes."""
         count = self.waiting.bytes
         for ranges in self.flying:
             count += ranges.bytes
@@ -85,63 +95,63 @@ class DirtyFile(msgspec.Struct, eq=False):
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is left to send or to wait for."""
+        """Whether nothing is queued or in flight."""
         return not (self.flights or len(self.waiting) or self.mtime_waits or self.atime_waits)
 
     @property
     def has_logged(self) -> bool:
-        """Whether bytes fly that fsync or close may have returned for."""
+        """Whether any in-flight write was acknowledged early, so that fsync or close may have returned."""
         return any(flight.logged for flight in self.flights)
 
     @property
     def waiting_weight(self) -> int:
-        """What its ranges that wait count against BYTES_MAX."""
+        """The amount that the queued ranges count against BYTES_MAX."""
         return self.waiting.bytes + _PIECE_OVERHEAD_BYTES * len(self.waiting)
 
     def covers(self, start: int, end: int) -> bool:
-        """Whether a read of [start, end) needs nothing from the daemon."""
+        """Return whether [start, end) can be read without asking the daemon."""
         return self.waiting.covers(start, end) or any(ranges.covers(start, end) for ranges in self.flying)
 
     def overlay(self, target: bytearray, offset: int) -> None:
-        """Put the unstored bytes over those of `target`, which lies at `offset`."""
+        """Copy the unstored data over `target`, which starts at file offset `offset`."""
         for ranges in self.flying:
             ranges.overlay(target, offset)
         self.waiting.overlay(target, offset)
 
 
 class Dirty:
-    """All files with something unsent, in the order in which they became dirty."""
+    """All files with unstored changes, in the order in which they became dirty."""
 
     def __init__(self) -> None:
         self._files: dict[InodeNumber, DirtyFile] = {}
         self.waiting_bytes = 0
         self._flying_bytes = 0
         self.weight = 0  # against BYTES_MAX
-        self.landings = 0  # rises when something readable here moves to the daemon
+        self.landings = 0  # incremented whenever an in-flight write completes
 
     def __iter__(self) -> Iterator[DirtyFile]:
-        """The files."""
+        """Iterate over the dirty files."""
         return iter(self._files.values())
 
     def __len__(self) -> int:
-        """How many files have something unsent."""
+        """Return the number of dirty files."""
         return len(self._files)
 
     @property
     def unstored_bytes(self) -> int:
-        """Bytes that wait or fly."""
+        """The number of queued and in-flight bytes."""
         return self.waiting_bytes + self._flying_bytes
 
     def get(self, number: InodeNumber) -> DirtyFile | None:
-        """A file's unsent things, if it has any."""
+        """Return a file's unstored changes, or None if it has none."""
         return self._files.get(number)
 
     def oldest(self) -> float | None:
-        """When the first of the bytes that wait became dirty."""
+        """Return when the oldest queued data became dirty, ignoring held files."""
         times = (file.since for file in self._files.values() if not file.held)
         return min((since for since in times if since is not None), default=None)
 
-    def write(  # noqa: PLR0913 - no object is made for each write
+    def write(  # noqa: PLR0913  # avoids allocating an object per write
         self,
         number: InodeNumber,
         offset: int,
@@ -153,7 +163,7 @@ class Dirty:
         realm: RealmId = ROOT_REALM,
         lease: LeaseId = NO_LEASE,
     ) -> None:
-        """Bytes were written; `now` is trio's clock, whose zero is anywhere; the rest is the file's."""
+        """Buffer a write. `now` is from trio's clock, whose origin is arbitrary; the rest describes the file."""
         file = self._file(number)
         before, weight = file.waiting.bytes, file.waiting_weight
         if lease and not (before or file.flights):
@@ -169,7 +179,7 @@ class Dirty:
     def touch(
         self, number: InodeNumber, *, atime: int | None = None, mtime: int | None = None, realm: RealmId = ROOT_REALM
     ) -> None:
-        """A time that may be sent late."""
+        """Record timestamps that may be sent lazily."""
         file = self._file(number)
         file.realm = realm
         if atime is not None:
@@ -178,7 +188,7 @@ class Dirty:
             file.mtime, file.mtime_waits = mtime, True
 
     def settle_times(self, number: InodeNumber, *, atime: bool, mtime: bool) -> None:
-        """The caller sets these times explicitly: late ones are void. No flight may carry them now."""
+        """Discard pending timestamps that the caller is setting explicitly, so that no batch sends them."""
         file = self._files.get(number)
         if file is None:
             return
@@ -189,7 +199,7 @@ class Dirty:
         self._drop_if_idle(file)
 
     def truncate(self, number: InodeNumber, size: int) -> None:
-        """What waits behind `size` is void."""
+        """Discard queued data beyond `size`."""
         file = self._files.get(number)
         if file is None:
             return
@@ -202,7 +212,7 @@ class Dirty:
         self._drop_if_idle(file)
 
     def forget(self, number: InodeNumber) -> None:
-        """The file is gone: nothing of it need be sent. What flies lands by itself."""
+        """Discard the queued changes of a deleted file. In-flight writes complete normally."""
         file = self._files.get(number)
         if file is None:
             return
@@ -212,32 +222,32 @@ class Dirty:
         self._drop_if_idle(file)
 
     def hold(self, number: InodeNumber) -> DirtyFile | None:
-        """Keep a file out of plan(): the caller sends it, and lets go with let_go()."""
+        """Exclude a file from `plan`. The caller sends it and then calls `let_go`."""
         file = self._files.get(number)
         if file is not None:
             file.held += 1
         return file
 
     def let_go(self, file: DirtyFile) -> None:
-        """End a hold()."""
+        """Release a hold taken with `hold`."""
         file.held -= 1
         self._drop_if_idle(file)
 
     def plan(self) -> Flight | None:
-        """Pack one flight of all files that nobody holds; None when nothing can go now."""
+        """Build one batch from the files that are not held; return None if nothing can be sent now."""
         return self._pack(file for file in self._files.values() if not file.held)
 
     def plan_file(self, file: DirtyFile) -> Flight | None:
-        """Pack one flight of this file."""
+        """Build one batch from this file only."""
         return self._pack([file])
 
     def plan_files(self, files: Sequence[DirtyFile]) -> list[Flight]:
-        """Pack all of these files that can go now."""
+        """Build batches for everything in these files that can be sent now."""
         return list(iter(lambda: self._pack(files), None))
 
     def _pack(self, files: Iterable[DirtyFile]) -> Flight | None:
         cargo: list[Cargo] = []
-        lead: DirtyFile | None = None  # the first with bytes: the others with bytes must be stored as it is
+        lead: DirtyFile | None = None  # the first file with data; it determines the batch's protection
         room, places = SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
         for file in files:
             if room <= 0 or places <= 0:
@@ -255,14 +265,14 @@ class Dirty:
         return self._take_off(cargo) if cargo else None
 
     def split(self, flight: Flight) -> list[Flight]:
-        """One flight for each of its files takes its place; the caller says when it has landed."""
+        """Replace a batch with one batch per file. The caller marks the original as complete."""
         parts = [_flight_of([cargo]) for cargo in flight.cargo]
         for cargo, part in zip(flight.cargo, parts, strict=True):
             cargo.file.flights[cargo.file.flights.index(flight)] = part
         return parts
 
     def land(self, flight: Flight, inodes: Sequence[Inode]) -> None:
-        """The daemon has a flight's bytes (or they were given up); `inodes` are the files as it has them now."""
+        """Complete a batch that was stored or abandoned. `inodes` are the daemon's current versions."""
         flight.landed = True
         self.landings += 1
         self.weight -= flight.weight
@@ -282,7 +292,7 @@ class Dirty:
         mtime = file.mtime if file.mtime_waits else None
         atime = file.atime if file.atime_waits else None
         if not pieces and (len(file.waiting) or (mtime is None and atime is None)):
-            return None  # its ranges wait for a flight that they overlap; its times go with them
+            return None  # its ranges overlap an in-flight write and must wait; its timestamps go with them
         file.mtime_waits = file.atime_waits = False
         if not len(file.waiting):
             file.since = None
@@ -301,7 +311,7 @@ class Dirty:
         return flight
 
     def _check_times(self, file: DirtyFile, committed: Inode | None) -> None:
-        """Flights may land in any order: a time that an earlier one has overwritten goes again."""
+        """Requeue an mtime that an earlier batch has overwritten; batches may complete in any order."""
         if file.flights:
             return
         if committed is not None and file.mtime is not None and not file.mtime_waits and committed.mtime < file.mtime:
@@ -330,7 +340,7 @@ def _flight_of(cargo: list[Cargo]) -> Flight:
 
 
 def shipment(flight: Flight) -> tuple[tuple[FileData, ...], list[bytes | memoryview]]:
-    """What a flight's Store says, and its payload: little rides inline (D2), the rest is one segment."""
+    """Return the files and payload of a batch's `Store`: inline if small, otherwise as one segment."""
     if flight.bytes <= INLINE_BYTES_MAX:
         return tuple(_inline(cargo) for cargo in flight.cargo), []
     files: list[FileData] = []
@@ -354,7 +364,7 @@ def _placed(ranges: Ranges, at: int) -> Iterator[tuple[int, int, int]]:
 
 
 def _runs(pieces: Iterable[Piece]) -> Iterator[list[Piece]]:
-    """Pieces that follow each other without a gap: one extent each."""
+    """Group contiguous pieces; each group becomes one extent."""
     run: list[Piece] = []
     for piece in pieces:
         if run and run[-1].end != piece.start:
@@ -366,7 +376,7 @@ def _runs(pieces: Iterable[Piece]) -> Iterator[list[Piece]]:
 
 
 def _gather(pieces: Iterable[Piece]) -> list[bytes | memoryview]:
-    """Buffers to send: large ones as they are, small neighbours joined."""
+    """Return the buffers to send: large pieces without copying, adjacent small ones concatenated."""
     buffers: list[bytes | memoryview] = []
     small: list[memoryview] = []
     size = 0

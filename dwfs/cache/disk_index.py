@@ -1,10 +1,11 @@
-"""Where bytes of files lie in the one file of a disk cache, which is written round and round: the oldest go first.
+"""Index of the disk cache, a single file used as a ring buffer in which the oldest data is overwritten.
 
-Pieces are bound to the log index of their inode's last change (DESIGN D3), so they are never stale. A piece lies within
-one block of its file, but need not fill it: the kernel cuts a stream at any page. It is found once it has a checksum,
-which is kept here and not on the disk: so nothing that a disk does can pass for it.
+Pieces are keyed by revision (the log index of the inode's last change), so they are never stale. A piece lies within
+one block of its file but need not fill it, because the kernel may split a sequential read at any page. A piece becomes
+visible once it has a checksum. The checksum is kept in memory, so disk corruption cannot go undetected.
 
-Bounds: the file's bytes; and a piece takes ROOM_BYTES of them at least, which bounds the memory for small ones.
+The cache file has a size limit. Each piece occupies at least ROOM_BYTES of it, which limits the memory used for small
+pieces.
 """
 
 from collections import deque
@@ -24,13 +25,13 @@ ROOM_BYTES: Final = 16 * KIB
 
 @attrs.define(eq=False)
 class Piece:
-    """Bytes of a file, and their place."""
+    """A range of a file and its location in the cache file."""
 
     number: InodeNumber
     start: int
     length: int
-    at: int  # in the cache's file
-    checksum: int | None = None  # None: it is not written yet
+    at: int  # offset in the cache file
+    checksum: int | None = None  # None until written
 
 
 @attrs.define(eq=False)
@@ -40,22 +41,25 @@ class _File:
 
 
 class DiskIndex:
-    """Of one mount's cache."""
+    """The index of one mount's disk cache."""
 
     def __init__(self, bytes_max: int) -> None:
-        """`bytes_max`: a block at least."""
+        """Create an empty index. `bytes_max` must be at least one block."""
         self._bytes_max = bytes_max
         self._files: dict[InodeNumber, _File] = {}
-        self._ring: deque[Piece] = deque()  # the oldest first, also those that are dropped
+        self._ring: deque[Piece] = deque()  # oldest first, including dropped pieces
         self._head = 0
 
     def find(self, inode: Inode, start: int, end: int) -> list[Piece] | None:
-        """Written pieces that cover these bytes, in their order; they may overlap. None: some are not there."""
+        """Return the written pieces that cover a range, in order, or None on a miss. Pieces may overlap."""
         pieces = self._covering(inode, start, end)
         return None if pieces is None or any(piece.checksum is None for piece in pieces) else pieces
 
     def place(self, inode: Inode, start: int, end: int) -> list[Piece]:
-        """Make room for what is not there of bytes that were read at this revision. They are to be written in order."""
+        """Allocate pieces for the uncached parts of a range read at this revision.
+
+        The caller must write them in the order returned.
+        """
         known = self._files.get(inode.number)
         if inode.changed >= AHEAD or (known is not None and known.changed > inode.changed):
             return []
@@ -68,7 +72,7 @@ class DiskIndex:
         return placed
 
     def follow(self, before: Inode, after: Inode) -> None:
-        """Nothing but times that were sent from here lies between these two: being read is no change of the bytes."""
+        """Carry a file's pieces over to a new revision that differs only in an atime sent by this mount."""
         file = self._files.get(before.number)
         if file is None or file.changed != before.changed:
             return
@@ -76,7 +80,7 @@ class DiskIndex:
             file.changed = after.changed
 
     def drop(self, piece: Piece) -> None:
-        """It is not on the disk as it should be."""
+        """Remove a piece that is damaged, unwritten or overwritten."""
         file, index = self._files.get(piece.number), piece.start // BLOCK_BYTES
         if file is None or piece not in file.blocks.get(index, ()):
             return
@@ -87,7 +91,7 @@ class DiskIndex:
             del self._files[piece.number]
 
     def clear(self) -> None:
-        """Nothing is found any more."""
+        """Invalidate all pieces."""
         self._files.clear()
 
     def _covering(self, inode: Inode, start: int, end: int) -> list[Piece] | None:
@@ -123,6 +127,6 @@ class DiskIndex:
         return at
 
     def _shed(self, end: int) -> None:
-        """What the last round left between the head and there."""
+        """Evict the previous lap's pieces between the head and `end`."""
         while self._ring and self._head <= self._ring[0].at < end:
             self.drop(self._ring.popleft())

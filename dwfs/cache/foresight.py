@@ -1,11 +1,12 @@
-"""What a change will come to at the daemon: the namespace's own apply(), on what this mount knows. Pure.
+"""Speculative execution of mutations: runs the state machine's `apply` on the mount's caches. Pure.
 
-Alone on the volume, or under a write lease, a mount knows better than the daemon what the namespace is: it made the
-last changes. What apply() asks for and this mount does not know ends the attempt (Unknown); nothing is kept then, nor
-when apply() refuses: both are the daemon's to answer.
+With exclusive access or under a write lease, the mount made the latest changes, so its view of the namespace is newer
+than the daemon's. If `apply` needs something that is not cached, the attempt ends with `Unknown`. In that case, or if
+`apply` refuses the command, the caches are unchanged and the daemon must answer.
 
-Not known here are policies and conversions: a move into a directory of another protection is the daemon's to answer. An
-inode may have another protection there than here; nobody is shown that, and bytes are stored as the daemon has it.
+Policies and conversions are not cached, so a move into a directory with a different protection goes to the daemon. An
+inode's protection here may differ from the daemon's. Applications never see it, and data is stored with the daemon's
+value.
 """
 # ruff: noqa: ARG002  the signatures are those of State and Store
 
@@ -24,47 +25,47 @@ from dwfs.cache.inodes import AHEAD, InodeCache
 from dwfs.cache.names import FREE, NameCache
 from dwfs.cache.pages import DirectoryPage, whole_page
 
-XATTRS_MAX: Final = 4096  # values kept, 64 KiB each at most and mostly a few bytes; shed the oldest
-LISTED_MAX: Final = 8192  # entries: each handle that lists a directory has a page of them, made in some milliseconds
+XATTRS_MAX: Final = 4096  # cached values, at most 64 KiB each but usually a few bytes; the oldest is evicted
+LISTED_MAX: Final = 8192  # entries; each handle that lists a directory builds a page of them, in a few milliseconds
 _XATTRS: Final = b"X"
 
 
 class Unknown(Exception):
-    """This mount does not know what the change depends on."""
+    """The mutation depends on state that this mount has not cached."""
 
 
 class _Elsewhere:
-    """The rows that only the daemon has (dwd.namespace.store.Store)."""
+    """A `Store` (dwd.namespace.store) that stands in for the rows that only the daemon has."""
 
     def get(self, key: bytes) -> bytes | None:
-        """There is no volume record: counters are the daemon's."""
+        """Return None for the volume record, since the daemon keeps the counters; otherwise raise `Unknown`."""
         if key == keys.VOLUME:
             return None
         raise Unknown
 
     def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Inodes of a listing."""
+        """Raise `Unknown`; used for the inodes of a listing."""
         raise Unknown
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Nothing is ever put."""
+        """Raise `Unknown`; rows are never written here."""
         raise Unknown
 
     def delete(self, key: bytes) -> None:
-        """Nor deleted."""
+        """Raise `Unknown`; rows are never deleted here."""
         raise Unknown
 
     def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
-        """Extents, for the most part."""
+        """Raise `Unknown`; used mostly for extents."""
         raise Unknown
 
     def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """The same."""
+        """Raise `Unknown`; used mostly for extents."""
         raise Unknown
 
 
 class Foresight(State):
-    """The namespace as it will be, as far as it is known here."""
+    """The namespace state as the daemon will have it, to the extent that it is cached."""
 
     def __init__(self, inodes: InodeCache, names: NameCache) -> None:
         super().__init__(_Elsewhere())
@@ -72,14 +73,14 @@ class Foresight(State):
         self._inodes = inodes
         self._names = names
         self._xattrs: dict[tuple[InodeNumber, bytes], bytes | None] = {}
-        self._new_inodes: dict[InodeNumber, Inode] = {}  # by the command in hand, as the next two
+        self._new_inodes: dict[InodeNumber, Inode] = {}  # this and the next two: written by the current command
         self._new_names: dict[tuple[InodeNumber, bytes], InodeNumber] = {}
         self._new_xattrs: dict[tuple[InodeNumber, bytes], bytes | None] = {}
 
     def foresee(self, command: Command) -> Done | None:
-        """Change what is known as the daemon will; None: ask it."""
+        """Apply a command to the caches as the daemon will; return None if the daemon must be asked."""
         self._new_inodes, self._new_names, self._new_xattrs = {}, {}, {}
-        self.volume.next_number = 0  # who lends the numbers sees to it that none is used twice
+        self.volume.next_number = 0  # the daemon lends inode numbers and ensures that they are unique
         change = self._inodes.changes + 1
         try:
             outcome = apply(self, LogIndex(AHEAD + change), command)
@@ -92,9 +93,9 @@ class Foresight(State):
         return outcome
 
     def touched(self, operation: Operation) -> list[InodeNumber] | None:
-        """What a change needs write leases on; None: that is not known, or no lease is enough.
+        """Return the inodes on which an operation needs write leases; None if unknown or no lease suffices.
 
-        A directory is not moved into another by one: whether that closes a cycle depends on all that are above.
+        No lease covers moving a directory to another parent, because the cycle check depends on all ancestors.
         """
         self._new_inodes, self._new_names = {}, {}
         try:
@@ -108,12 +109,12 @@ class Foresight(State):
         return numbers
 
     def is_free(self, parent: InodeNumber, name: bytes) -> bool:
-        """Whether it is known that nothing has this name."""
+        """Return whether a name is known not to exist."""
         number = self._names.get(parent, name)
         return self._is_whole(parent) if number is None else number == FREE
 
     def listing(self, number: InodeNumber, cookie: int, seed: int) -> DirectoryPage | None:
-        """What follows a cookie in a directory, if all of it is known here, and it is not too large."""
+        """Return the entries after a cookie, or None if the directory is not fully cached or is too large."""
         directory = self._inodes.get(number)
         if directory is None or directory.size > LISTED_MAX or not self._names.is_whole(number, directory.size):
             return None
@@ -122,26 +123,26 @@ class Foresight(State):
         return None if inodes is None else whole_page(names, inodes, cookie, seed)
 
     def known_xattr(self, number: InodeNumber, name: bytes) -> bytes | None:
-        """The value of an extended attribute, if there is one and it is known."""
+        """Return the cached value of an extended attribute, or None if it is absent or not cached."""
         return self._xattrs.get((number, name))
 
     def forget_xattr(self, number: InodeNumber, name: bytes) -> None:
-        """The daemon has changed it."""
+        """Invalidate an extended attribute that the daemon has changed."""
         self._xattrs.pop((number, name), None)
 
     def forget_xattrs(self, numbers: Container[InodeNumber]) -> None:
-        """Others may have changed all that these have."""
+        """Invalidate all extended attributes of these inodes."""
         self._xattrs = {key: value for key, value in self._xattrs.items() if key[0] not in numbers}
 
     def learn_xattr(self, number: InodeNumber, name: bytes, value: bytes | None) -> None:
-        """What it is; None: there is none."""
+        """Cache the value of an extended attribute; None records that it is absent."""
         self._xattrs.pop((number, name), None)
         self._xattrs[number, name] = value
         if len(self._xattrs) > XATTRS_MAX:
             del self._xattrs[next(iter(self._xattrs))]
 
     def forget(self) -> None:
-        """All but inodes, whose cache forgets them."""
+        """Invalidate all names and extended attributes. The inode cache is cleared separately."""
         self._names.clear(self._inodes.changes)
         self._xattrs.clear()
 
@@ -151,7 +152,7 @@ class Foresight(State):
             self._names.put(parent, name, number, change)
         for (parent, name), number in self._new_names.items():
             if number == FREE and self._is_whole(parent):
-                self._names.drop(parent, name, change)  # all that is not known is free there
+                self._names.drop(parent, name, change)  # a fully cached directory needs no negative entries
         for (inode, name), value in self._new_xattrs.items():
             self.learn_xattr(inode, name, value)
 
@@ -159,17 +160,17 @@ class Foresight(State):
         directory = self._inodes.get(parent)
         return directory is not None and self._names.is_whole(parent, directory.size)
 
-    # What apply() asks
+    # Reads by apply()
 
     def find_inode(self, number: InodeNumber) -> Inode:
-        """An inode. Raises Unknown: also where there is none."""
+        """Return an inode. Raises Unknown if it is not cached, even if it does not exist."""
         inode = self._new_inodes.get(number) or self._inodes.get(number)
         if inode is None:
             raise Unknown
         return inode
 
     def find_entry(self, parent: InodeNumber, name: bytes) -> EntryRecord | None:
-        """Where a name leads, or None. Raises Unknown."""
+        """Return a directory entry, or None if it does not exist. Raises Unknown if that is not cached."""
         number = self._new_names.get((parent, name))
         if number is None:
             number = self._names.get(parent, name)
@@ -178,7 +179,10 @@ class Foresight(State):
         return EntryRecord(LogIndex(0), number, 0) if number else None
 
     def find_xattr(self, number: InodeNumber, name: bytes) -> bytes | None:
-        """The value before the command, or None; apply() asks for none that it has put. Raises Unknown."""
+        """Return the value from before the command, or None. Raises Unknown if it is not cached.
+
+        `apply` never reads a value that the same command has written.
+        """
         if not self.find_inode(number).xattr_bytes:
             return None
         if (number, name) not in self._xattrs:
@@ -186,41 +190,41 @@ class Foresight(State):
         return self._xattrs[number, name]
 
     def policy(self, number: InodeNumber) -> PolicyRecord | None:
-        """See above."""
+        """Return None: policies are not cached."""
         return None
 
-    # What apply() changes
+    # Writes by apply()
 
     def put_volume(self) -> None:
-        """Counters are the daemon's."""
+        """Do nothing: the daemon keeps the counters."""
 
     def put_inode(self, inode: Inode) -> Inode:
-        """Keep an inode."""
+        """Stage an inode."""
         self.writes += 1
         self._new_inodes[inode.number] = inode
         return inode
 
     def put_entry(self, parent: InodeNumber, name: bytes, inode: Inode) -> None:
-        """Let a name lead to an inode."""
+        """Stage a directory entry."""
         self.writes += 1
         self._new_names[parent, name] = inode.number
 
     def delete_entry(self, parent: InodeNumber, name: bytes) -> None:
-        """Remove a name."""
+        """Stage the removal of a directory entry."""
         self.writes += 1
         self._new_names[parent, name] = FREE
 
     def put_xattr(self, number: InodeNumber, name: bytes, value: bytes) -> None:
-        """Keep a value."""
+        """Stage the value of an extended attribute."""
         self.writes += 1
         self._new_xattrs[number, name] = value
 
     def put_orphan(self, number: InodeNumber) -> None:
-        """Orphans are in References."""
+        """Count the write only: `References` tracks orphans."""
         self.writes += 1
 
     def delete(self, key: bytes) -> None:
-        """An extended attribute goes; all else that apply() may delete is the daemon's alone."""
+        """Stage the removal of an extended attribute. Raises Unknown for any other kind of row."""
         if key[:1] != _XATTRS:
             raise Unknown
         self.writes += 1

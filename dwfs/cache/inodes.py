@@ -1,9 +1,9 @@
-"""Inodes as the daemon last told them, or as they will be there: bounded, least recently used goes first.
+"""LRU cache of inodes, as last reported by the daemon or as speculatively changed by this mount.
 
-`changed` orders what the daemon tells of an inode, so answers may come in any order. What was done here and is not
-answered yet counts more than any answer to a question that was asked before: changes made here are numbered, whoever
-asks notes the last of them (`asked`), and each inode has the last that touched it. Such an inode has a `changed` of
-AHEAD and more, until the daemon says what it really is.
+An inode's `changed` field orders the daemon's versions, so replies may arrive in any order. An unacknowledged local
+change takes precedence over the reply to any earlier request. To detect this, local changes are numbered, each request
+records the current number (`asked`), and each inode records the last change that touched it. Such an inode has a
+`changed` of AHEAD or more until the daemon reports the real value.
 """
 
 from collections.abc import Iterable
@@ -15,13 +15,13 @@ import msgspec
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 
-INODES_MAX: Final = 65_536  # shed the least recently used: about 30 MiB
-_SHED_PART: Final = 16  # of all that is cached goes at once: the first of a dict whose first ones went is slow to find
-AHEAD: Final = 1 << 62  # no log is so long
+INODES_MAX: Final = 65_536  # LRU eviction; about 30 MiB
+_SHED_PART: Final = 16  # evict 1/16 at once: finding a dict's first key is slow after many deletions at the front
+AHEAD: Final = 1 << 62  # greater than any real log index
 
 
 class Asked(msgspec.Struct, frozen=True, gc=False):
-    """When the daemon was asked: what had landed by then, how often all had been forgotten, what was changed here."""
+    """Counters sampled when a request is sent: completed writes, full invalidations and local changes."""
 
     landings: int
     forgotten: int
@@ -29,63 +29,66 @@ class Asked(msgspec.Struct, frozen=True, gc=False):
 
 
 class InodeCache:
-    """What is known of inodes."""
+    """The cached inodes of a mount."""
 
     def __init__(self, inodes_max: int = INODES_MAX) -> None:
         self._inodes: dict[InodeNumber, Inode] = {}
         self._inodes_max = inodes_max
-        self._touched: dict[InodeNumber, int] = {}  # by changes that are not answered: the last of them
-        self.changes = 0  # made here so far
-        self.sheds = 0  # what was read before the last of them may be older than what was known and shed
+        self._touched: dict[InodeNumber, int] = {}  # the last unacknowledged change of each inode
+        self.changes = 0  # local changes so far
+        self.sheds = 0  # evictions; anything read before the last one may be older than an evicted inode
 
     def __len__(self) -> int:
-        """How many are known."""
+        """Return the number of cached inodes."""
         return len(self._inodes)
 
     def get(self, number: InodeNumber) -> Inode | None:
-        """What is known of an inode; it is now the most recently used."""
+        """Return a cached inode, or None, and mark it most recently used."""
         inode = self._inodes.pop(number, None)
         if inode is not None:
             self._inodes[number] = inode
         return inode
 
     def all_of(self, numbers: Iterable[InodeNumber]) -> list[Inode] | None:
-        """Many at once; None: one is not known. Being listed is no use: a walk must not shed what is worked on."""
+        """Return several inodes, or None if any is not cached.
+
+        The LRU order is unchanged, so that a tree walk does not evict the working set.
+        """
         try:
             return list(map(self._inodes.__getitem__, numbers))
         except KeyError:
             return None
 
     def newest(self, inode: Inode) -> Inode:
-        """This inode, or what has been learnt of it since."""
+        """Return the newer of this inode and its cached version."""
         known = self._inodes.get(inode.number, inode)
         return inode if known.changed < inode.changed else known
 
     def is_older(self, number: InodeNumber, asked: int) -> bool:
-        """Whether an answer lacks what was done to the inode here."""
+        """Return whether a reply to a request sent at change `asked` predates a local change to the inode."""
         return self._touched.get(number, 0) > asked
 
     def put(self, inode: Inode) -> None:
-        """Learn an inode, unless a newer one is known. The answer lacks nothing that was done here (is_older)."""
+        """Cache an inode unless a newer version is cached. The caller has checked `is_older`."""
         known = self._inodes.pop(inode.number, None)
         if known is not None and inode.changed < known.changed < AHEAD:
             inode = known
         self._set(inode)
 
     def put_all(self, inodes: Iterable[Inode]) -> None:
-        """Learn several."""
+        """Cache several inodes."""
         for inode in inodes:
             self.put(inode)
 
     def foresee(self, inodes: Iterable[Inode], change: int) -> None:
-        """These will be so at the daemon, by a change that was made here."""
+        """Cache the speculative result of local change number `change`."""
         for inode in inodes:
             self._inodes.pop(inode.number, None)
             self._set(inode)
             self._touched[inode.number] = change
 
     def confirm(self, inodes: Iterable[Inode], change: int) -> None:
-        """The daemon has made that change; what is not known any more, or was changed again since, is not learnt."""
+        """Cache the daemon's result of a local change, skipping inodes evicted or changed again since."""
         for inode in inodes:
             if self._touched.get(inode.number) == change:
                 del self._touched[inode.number]
@@ -93,17 +96,17 @@ class InodeCache:
                     self.put(inode)
 
     def void(self, inodes: Iterable[Inode], change: int) -> None:
-        """That change did not happen."""
+        """Record that a local change did not take effect."""
         for inode in inodes:
             if self._touched.get(inode.number) == change:
                 del self._touched[inode.number]
 
     def drop(self, number: InodeNumber) -> None:
-        """Forget one."""
+        """Remove one inode from the cache."""
         self._inodes.pop(number, None)
 
     def clear(self) -> None:
-        """Forget all."""
+        """Remove all inodes from the cache."""
         self._inodes.clear()
 
     def _set(self, inode: Inode) -> None:

@@ -1,7 +1,7 @@
-"""Which files the kernel may open again with the pages that it has of them.
+"""Tracking of the files whose pages the kernel may keep across an open.
 
-It compares length and time, which `cp -p` sets back: so what it has from a time when others could change the volume
-goes at the first opening since. Bound: FILES_MAX files remembered; then all begin anew.
+The kernel compares only size and mtime, and `cp -p` sets the mtime back. Pages cached while other mounts could change
+the volume are therefore dropped at the file's next open. At most FILES_MAX files are tracked; the set is then cleared.
 """
 
 from typing import Final
@@ -12,16 +12,16 @@ FILES_MAX: Final = 1 << 17  # about 8 MiB
 
 
 class KeptPages:
-    """What has been opened in this spell without others' changes (Coherence.spell)."""
+    """The files opened during the current exclusive period (`Coherence.spell`)."""
 
     def __init__(self) -> None:
         self._spell = 0
         self._opened: set[InodeNumber] = set()
 
     def open(self, number: InodeNumber, spell: int) -> bool:
-        """A file is opened, or made; whether the kernel may keep the pages that it has."""
+        """Record an open or create; return whether the kernel may keep the file's cached pages."""
         if spell <= 1:
-            return spell == 1  # the first: the kernel has nothing from before
+            return spell == 1  # in the first period, the kernel has no older pages
         if spell != self._spell or len(self._opened) >= FILES_MAX:
             self._spell = spell
             self._opened.clear()
@@ -31,19 +31,19 @@ class KeptPages:
 
 
 class RefusedPages:
-    """Files to which bytes were written that could not be stored: the kernel has those in its pages all the same."""
+    """Files with writes that could not be stored but are still in the kernel's page cache."""
 
     def __init__(self) -> None:
         self._files: dict[InodeNumber, None] = {}
 
     def add(self, number: InodeNumber) -> None:
-        """Of too many the oldest is forgotten."""
+        """Add a file, evicting the oldest beyond FILES_MAX."""
         self._files[number] = None
         if len(self._files) > FILES_MAX:
             del self._files[next(iter(self._files))]
 
     def take(self, number: InodeNumber) -> bool:
-        """A file is opened; whether its pages have to go."""
+        """Remove a file that is being opened; return whether its pages must be dropped."""
         is_refused = number in self._files
         if is_refused:
             del self._files[number]

@@ -1,25 +1,25 @@
-"""Answers of which the daemon has said that they last (dwd/services/files/lasting.py), by their questions.
+"""Cache of the replies that the daemon has marked cacheable (`Lasting`), keyed by request.
 
-They are what the daemon would say now only while nothing of this mount is unanswered, and nothing of the daemon unread.
+A cached reply is current only while this mount has no unanswered request and no unread message from the daemon.
 """
 
 from typing import Final
 
 from dwd.wire.messages import Found, GetInode, Lasting, Lookup, Request
 
-ANSWERS_MAX: Final = 4096  # then all go: a walk has no use for those of long ago
-_FRAME_BYTES: Final = 2048  # what Linux counts for a message of a unix socket beside its bytes, at most
-_ROOMY_BYTES: Final = 32 * 1024  # a socket with so little in it is not full: it takes 208 KiB and more
+ANSWERS_MAX: Final = 4096  # the cache is then cleared; a tree walk does not need old replies
+_FRAME_BYTES: Final = 2048  # upper bound on Linux's per-message overhead in a Unix socket buffer
+_ROOMY_BYTES: Final = 32 * 1024  # a socket holding this little is not full: its buffer is at least 208 KiB
 
 
 class LastingAnswers:
-    """Of one connection."""
+    """The cacheable replies received on one connection."""
 
     def __init__(self) -> None:
         self._found: dict[Request, Found] = {}
 
     def keep(self, question: Request | None, answer: Lasting) -> Found:
-        """What an answer says. `question`: None if nobody waits for it any more."""
+        """Cache a reply and return it as `Found`. `question` is None if the call was abandoned."""
         found = Found(answer.inode)
         if len(self._found) >= ANSWERS_MAX:
             self.clear()
@@ -30,16 +30,19 @@ class LastingAnswers:
         return found
 
     def recall(self, question: Request) -> Found | None:
-        """What was said to it; None: nothing that lasts."""
+        """Return the cached reply to a request, or None."""
         if self._found and (type(question) is GetInode or type(question) is Lookup):
             return self._found.get(question)
         return None
 
     def found_waiting(self, frames: int, size: int) -> None:
-        """So much was in the socket at once. If that was full, Stirred may wait at the daemon, unseen from here."""
+        """Clear the cache if this much pending input may have filled the socket buffer.
+
+        With a full buffer, a `Stirred` invalidation may be queued at the daemon, where this mount cannot see it.
+        """
         if frames * _FRAME_BYTES + size > _ROOMY_BYTES:
             self.clear()
 
     def clear(self) -> None:
-        """None of them lasts any more."""
+        """Invalidate all cached replies."""
         self._found.clear()

@@ -1,11 +1,11 @@
-"""The leases that this mount holds, and whether it may rely on them now (DESIGN D6, ADR 21). Pure, by a given clock.
+"""The leases held by this mount and their validity (ADR 21). Pure; the clock is injected.
 
-What a lease *covers* is cached, and kept up with this mount's own changes. It is *trusted* for LEASE_TERM_S from when
-the daemon was last asked which leases stand: none is revoked sooner. That is asked only while they are used, so a mount
-that rests says nothing. While the daemon is asked for a change, others may see it before its answer is here: read
-leases are not trusted then.
+Inodes that a lease *covers* are cached and updated with this mount's own changes. A lease is *trusted* for LEASE_TERM_S
+from the last renewal request, because the daemon revokes none sooner. Leases are renewed only while in use, so an idle
+mount sends nothing. Read leases are not trusted while a mutation is outstanding, because other mounts may see its
+effect before the reply arrives.
 
-Bounds: _LEASES_MAX leases and _INODES_MAX inodes; the oldest leases are returned.
+Beyond _LEASES_MAX leases or _INODES_MAX inodes, the oldest leases are returned.
 """
 
 import math
@@ -30,87 +30,87 @@ from dwd.namespace.commands import (
 )
 from dwfs.cache.wishes import Wishes
 
-WRITE_IDLE_S: Final = 5.0  # then a write lease is returned: nobody is to wait for a mount that has finished
-IDLE_S: Final = 60.0  # without a use of any: all are
-_RENEWAL_S: Final = LEASE_TERM_S / 2  # before its end
-_SHOWN_S: Final = 0.5  # for so long the kernel may keep attributes, if the term lasts: it counts from a little later
+WRITE_IDLE_S: Final = 5.0  # an idle write lease is then returned, so that no mount waits for one that has finished
+IDLE_S: Final = 60.0  # all leases are returned if none is used for this long
+_RENEWAL_S: Final = LEASE_TERM_S / 2  # renew this long before expiry
+_SHOWN_S: Final = 0.5  # kernel attribute timeout, if the term allows; the kernel starts it slightly later
 _LEASES_MAX: Final = 512
-_INODES_MAX: Final = 49_152  # less than the inodes that are cached
+_INODES_MAX: Final = 49_152  # below the capacity of the inode cache
 
 
 @attrs.define(eq=False)
 class Lease:
-    """One that is held."""
+    """A lease held by this mount."""
 
     id: LeaseId
     writes: bool
     named: tuple[InodeNumber, ...]
-    since: int  # the changes that had been made here when it came: what was asked for before may be older than it
-    used: float  # to write, last
-    first_number: InodeNumber  # of those that were lent with it
+    since: int  # local change number at the grant; replies to earlier requests may predate the lease
+    used: float  # when it was last used to write
+    first_number: InodeNumber  # start of the inode numbers lent with it
     numbers_end: InodeNumber
     next_number: InodeNumber = attrs.Factory(lambda self: self.first_number, takes_self=True)
     opened: set[InodeNumber] = attrs.field(factory=set)
 
     @property
     def made(self) -> range:
-        """The numbers of what was made under it."""
+        """The numbers of the inodes created under this lease."""
         return range(self.first_number, self.next_number)
 
 
 class Leases:
-    """All of them, and which more are wished for."""
+    """The table of held leases, with the policy for requesting more."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock`: seconds; it goes on while the machine sleeps."""
+        """Create an empty table. `clock` returns seconds and must keep running during suspend."""
         self.clock = clock
-        self.wake: Callable[[], None] = lambda: None  # called when there is something to ask the daemon for
+        self.wake: Callable[[], None] = lambda: None  # called when a lease request or renewal is due
         self.wishes = Wishes()
-        self.changes_asked = 0  # of the daemon, and not answered
+        self.changes_asked = 0  # outstanding mutations
         self.wants_renewal = False
         self._held: dict[LeaseId, Lease] = {}  # oldest first
-        self._of: dict[InodeNumber, Lease] = {}  # the newest that covers it
-        self._shown: dict[InodeNumber, float] = {}  # of those that are covered: until when the kernel has attributes
+        self._of: dict[InodeNumber, Lease] = {}  # the newest lease covering each inode
+        self._shown: dict[InodeNumber, float] = {}  # when the kernel's attributes of each covered inode expire
         self._until = -math.inf
-        self._owed: dict[LeaseId, float] = {}  # are being returned, and may be write leases: until when they stand
+        self._owed: dict[LeaseId, float] = {}  # expiry of possible write leases that are being returned
 
     def __len__(self) -> int:
-        """How many are held."""
+        """Return the number of held leases."""
         return len(self._held)
 
     def all(self) -> list[Lease]:
-        """Those that are held, the oldest first."""
+        """Return the held leases, oldest first."""
         return list(self._held.values())
 
     def find(self, lease: LeaseId) -> Lease | None:
-        """One that is held."""
+        """Return a held lease by id, or None."""
         return self._held.get(lease)
 
     def covers(self, number: InodeNumber, asked: float = math.inf) -> bool:
-        """Whether an inode is leased, and was when it was asked for, after so many changes."""
+        """Return whether an inode is leased, and already was when a request was sent at change `asked`."""
         lease = self._of.get(number)
         return lease is not None and lease.since <= asked
 
     def is_written(self, number: InodeNumber) -> bool:
-        """Whether it is a write lease that covers an inode."""
+        """Return whether a write lease covers an inode."""
         return number in self._of and self._of[number].writes
 
     def is_unseen(self, number: InodeNumber) -> bool:
-        """Whether an inode was made under a lease that is still held: no other mount knows of it."""
+        """Return whether an inode was created under a lease still held, so that no other mount knows of it."""
         lease = self._of.get(number)
         return lease is not None and number in lease.made
 
     def trusts(self, number: InodeNumber) -> bool:
-        """Whether nobody has changed an inode unknown to this mount."""
+        """Return whether a valid lease guarantees that the cached state of an inode is current."""
         lease = self._of.get(number)
         return lease is not None and (lease.writes or not self.changes_asked) and self._is_in_term()
 
     def trusts_all(self, directory: InodeNumber) -> bool:
-        """The same of a directory, and of each inode that is cached."""
+        """Return whether the cached state of a directory and of every cached inode is current."""
         return not self.changes_asked and self.trusts(directory)
 
     def to_write(self, number: InodeNumber) -> Lease | None:
-        """The lease under which an inode may be changed here now; it counts as used."""
+        """Return the valid write lease on an inode and mark it used, or return None."""
         lease = self._of.get(number)
         if lease is None or not lease.writes or not self._is_in_term():
             return None
@@ -119,16 +119,22 @@ class Leases:
 
     @property
     def may_be_fenced(self) -> bool:
-        """Whether one that is being returned may be revoked: until it is back, the log refuses all that is foreseen."""
+        """Whether a lease being returned may have been revoked.
+
+        Until a revoked lease is returned, the log refuses all speculative changes.
+        """
         return bool(self._owed) and min(self._owed.values()) <= self.clock()
 
     def made(self, lease: Lease) -> None:
-        """The next number of a lease has an inode."""
+        """Record that the lease's next inode number has been used."""
         self._of[lease.next_number] = lease
         lease.next_number = InodeNumber(lease.next_number + 1)
 
     def open(self, number: InodeNumber) -> bool:
-        """A file is opened; whether the kernel may keep its pages: one lease has covered it since it dropped them."""
+        """Record an open; return whether the kernel may keep the file's cached pages.
+
+        It may if the same lease has covered the file since the pages were last dropped.
+        """
         if not self.trusts(number):
             return False
         opened = self._of[number].opened
@@ -137,7 +143,7 @@ class Leases:
         return is_known
 
     def lifetime(self, number: InodeNumber) -> float:
-        """For how long the kernel may keep the attributes that it is given now."""
+        """Return how long the kernel may cache the inode's attributes, and record their expiry."""
         now = self.clock()
         if not self.trusts(number) or now + _SHOWN_S > self._until:
             return 0.0
@@ -145,14 +151,14 @@ class Leases:
         return _SHOWN_S
 
     def take_shown(self, numbers: list[InodeNumber]) -> list[InodeNumber]:
-        """Those of these whose attributes the kernel may have still."""
+        """Return those of `numbers` whose attributes the kernel may still have cached, and stop tracking them."""
         now = self.clock()
         return [number for number in numbers if self._shown.pop(number, now) > now]
 
-    # What is wished for
+    # Deciding which leases to request
 
     def seen(self, inode: Inode) -> bool:
-        """The daemon has told of an inode; whether it is covered."""
+        """Record that the daemon reported an inode; return whether a lease covers it."""
         if inode.number in self._of:
             return True
         self.wishes.seen(inode, self.clock())
@@ -160,14 +166,14 @@ class Leases:
         return False
 
     def write(self, number: InodeNumber) -> LeaseId:
-        """Bytes are written to a file: the lease under which they may be held back."""
+        """Record a write to a file; return the lease under which it may be buffered, or NO_LEASE."""
         lease = self.to_write(number)
         if lease is None:
             self._wish_to_write(number)
         return NO_LEASE if lease is None else lease.id
 
     def changed(self, operation: Operation) -> None:
-        """The daemon was asked for a change."""
+        """Record a mutation that was sent to the daemon synchronously."""
         match operation:
             case MakeNode(parent=parent):
                 lease = self._of.get(parent)
@@ -199,10 +205,10 @@ class Leases:
         if self.wishes:
             self.wake()
 
-    # Coming and going
+    # Adding and removing leases
 
     def add(self, lease: Lease, asked_at: float) -> list[InodeNumber]:
-        """One is granted. Returns those of its inodes that others may have changed since they were last trusted."""
+        """Add a granted lease; return its inodes that other mounts may have changed since last trusted."""
         new = [number for number in lease.named if not (number in self._of and self._is_in_term())]
         if not self._held:
             self._until = asked_at + LEASE_TERM_S
@@ -213,7 +219,7 @@ class Leases:
         return new
 
     def remove(self, lease: Lease) -> list[InodeNumber]:
-        """One is relied on no more. Returns the inodes that are not covered now."""
+        """Stop relying on a lease; return the inodes that are no longer covered."""
         del self._held[lease.id]
         if lease.writes:
             self._owed[lease.id] = self._until
@@ -224,20 +230,20 @@ class Leases:
         return numbers
 
     def owe(self, lease: LeaseId) -> None:
-        """One is asked back whose grant never came here."""
+        """Record the recall of a lease whose grant this mount never received."""
         self._owed[lease] = -math.inf
 
     def returned(self, ids: Iterable[LeaseId]) -> None:
-        """The daemon has these back."""
+        """Record that the daemon has acknowledged the return of these leases."""
         for one in ids:
             self._owed.pop(one, None)
 
     def renewed(self, asked_at: float) -> None:
-        """All that are held stood when the daemon was asked, or later."""
+        """Extend the term of all held leases, which were still valid at `asked_at` or later."""
         self._until = asked_at + LEASE_TERM_S
 
     def spare(self) -> list[Lease]:
-        """Those to return unasked: what is not used, and what is beyond the bounds."""
+        """Return the leases to give back voluntarily: idle ones and those over the limits."""
         now = self.clock()
         if now > self._until + IDLE_S:
             return self.all()

@@ -1,8 +1,8 @@
-"""Which names a directory cannot have, where it has too many to be known whole: each create looks for a free one.
+"""Negative lookup filters for directories too large to cache, since each create looks up an absent name.
 
-Rules: a filter is made before the daemon is asked for the hashes of its directory, and from then on each name that is
-changed here sets its bit. So a name whose hash the daemon has passed, and whose bit is not set, is free; of any other
-nothing is said. No bit is cleared: a filter that is too full goes, and another may be made.
+A filter is created before the directory's name hashes are requested from the daemon. From then on, every local change
+to a name sets that name's bit. A name is therefore absent if the scan has passed its hash and its bit is clear; nothing
+is known about any other name. Bits are never cleared: an overfull filter is discarded and may be rebuilt.
 """
 
 from collections.abc import Iterable
@@ -12,43 +12,43 @@ from dwd.model.ids import InodeNumber
 from dwd.model.units import MIB
 from dwd.namespace.keys import name_hash
 
-BYTES_MAX: Final = 16 * MIB  # of all filters; shed the oldest
-_BYTES_FOR_EACH: Final = 4  # entry: then one free name in thirty is asked for all the same
-_BYTES_LEAST: Final = 16_384  # so there are a thousand filters at most
-_FULL_PART: Final = 8  # of its bits are set: the directory has four times the names that it had
-MISSES_LEAST: Final = 16  # free names that the daemon was asked for: then a large directory may be worth a filter
-MISSES_LEAST_OF_SMALL: Final = 256  # one that could be known whole: it was read by then, and has not stayed
-_ENTRIES_FOR_EACH: Final = 8192  # of those misses
-_ENTRIES_FOR_EACH_IF_FULL: Final = 256  # what a miss costs: filters that shed each other cost no more than the misses
-_COUNTED_MAX: Final = 4096  # directories with misses; then all are counted anew
+BYTES_MAX: Final = 16 * MIB  # for all filters; the oldest is evicted
+_BYTES_FOR_EACH: Final = 4  # per entry; gives a false positive rate of about 1 in 30
+_BYTES_LEAST: Final = 16_384  # limits the number of filters to about a thousand
+_FULL_PART: Final = 8  # full at 1/8 of the bits set, when the directory has grown fourfold
+MISSES_LEAST: Final = 16  # negative lookups before a large directory may get a filter
+MISSES_LEAST_OF_SMALL: Final = 256  # for a directory small enough to cache: by then it has been read and evicted
+_ENTRIES_FOR_EACH: Final = 8192  # directory entries allowed per miss
+_ENTRIES_FOR_EACH_IF_FULL: Final = 256  # the cost of one miss, so that thrashing filters cost no more than the misses
+_COUNTED_MAX: Final = 4096  # directories with miss counts; all counts are then reset
 
 
 class NameFilter:
-    """Of one directory."""
+    """A bitmap of the name hashes in one directory."""
 
     def __init__(self, size_bytes: int, seed: int) -> None:
         self.size_bytes: Final = size_bytes
         self.seed: Final = seed
-        self.passed: float = 0  # all hashes below it were told
+        self.passed: float = 0  # all hashes below this have been received
         self._bits = bytearray(size_bytes)
         self._set = 0
 
     @property
     def is_full(self) -> bool:
-        """Whether a new one would be of more use."""
+        """Whether the filter is so full that it should be rebuilt."""
         return self._set * _FULL_PART > 8 * self.size_bytes
 
     def told(self, hashes: Iterable[int], passed: float) -> None:
-        """The daemon has these, and no others from where it was asked up to there."""
+        """Add the next page of the daemon's hashes, which is complete up to `passed`."""
         self._add(hashes)
         self.passed = passed
 
     def changed(self, name: bytes) -> None:
-        """There may be such a name from now on."""
+        """Record that a name may now exist."""
         self._add((name_hash(name, self.seed),))
 
     def lacks(self, name: bytes) -> bool:
-        """Whether a name is free for certain."""
+        """Return whether a name is certainly absent."""
         hashed = name_hash(name, self.seed)
         return hashed < self.passed and not self._bits[(hashed >> 3) % self.size_bytes] & 1 << (hashed & 7)
 
@@ -62,20 +62,20 @@ class NameFilter:
 
 
 class NameFilters:
-    """By their directories."""
+    """The name filters of a mount, by directory."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._filters: dict[InodeNumber, NameFilter] = {}
-        self._misses: dict[InodeNumber, int] = {}  # of directories without one
+        self._misses: dict[InodeNumber, int] = {}  # for directories without a filter
         self._bytes_max = bytes_max
         self.held_bytes = 0
 
     def get(self, parent: InodeNumber) -> NameFilter | None:
-        """That of a directory."""
+        """Return a directory's filter, or None."""
         return self._filters.get(parent)
 
     def missed(self, parent: InodeNumber, entries: int, *, is_small: bool) -> bool:
-        """The daemon was asked for a free name in a directory of so many: whether it is worth a filter now."""
+        """Count a negative lookup in a directory of `entries` entries; return whether to build a filter."""
         if parent in self._filters or 2 * entries > self._bytes_max:  # it would soon be full
             return False
         if len(self._misses) >= _COUNTED_MAX:
@@ -86,7 +86,7 @@ class NameFilters:
         return misses >= (MISSES_LEAST_OF_SMALL if is_small else MISSES_LEAST) and misses * for_each >= entries
 
     def begin(self, parent: InodeNumber, entries: int, seed: int) -> NameFilter:
-        """A new one, which says nothing yet."""
+        """Create an empty filter for a directory. It rules out no name until hashes are added."""
         self.forget(parent)
         made = self._filters[parent] = NameFilter(self._size_for(entries), seed)
         self.held_bytes += made.size_bytes
@@ -95,7 +95,7 @@ class NameFilters:
         return made
 
     def changed(self, parent: InodeNumber, name: bytes) -> None:
-        """There may be such a name from now on."""
+        """Record that a name may now exist, and discard the filter if it is full."""
         its = self._filters.get(parent)
         if its is not None:
             its.changed(name)
@@ -103,14 +103,14 @@ class NameFilters:
                 self.forget(parent)
 
     def forget(self, parent: InodeNumber) -> None:
-        """That of one directory."""
+        """Discard a directory's filter and miss count."""
         self._misses.pop(parent, None)
         its = self._filters.pop(parent, None)
         if its is not None:
             self.held_bytes -= its.size_bytes
 
     def clear(self) -> None:
-        """Forget all."""
+        """Discard all filters and miss counts."""
         self._filters.clear()
         self._misses.clear()
         self.held_bytes = 0

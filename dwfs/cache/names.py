@@ -1,12 +1,11 @@
-"""What names lead to, as this mount knows it, and which names are free.
+"""The directory entry cache, including negative entries.
 
-While nobody else may change it, a directory of which as many names are known as it has entries is known whole: every
-other name in it is free. So nothing has to be remembered of a directory but its names, and one that was shed makes its
-directory less than whole. Of one that is not whole, a filter may know which names are free (dwfs.cache.name_filters).
+While no other mount can change a directory, it is fully cached if the number of cached names equals its entry count.
+Every other name is then absent. No completeness flag is needed, and evicting a name makes the directory incomplete
+automatically. For an incomplete directory, a filter may still rule out names (dwfs.cache.name_filters).
 
-An answer of the daemon may be older than what was done to the directory meanwhile: whoever asks notes how many changes
-there had been (`asked`). What was changed here since counts more; and where it is not known any more what that was,
-nothing is learnt.
+A reply from the daemon may predate local changes to the directory, so each request records the local change number
+(`asked`). Later local changes take precedence. If one of them is no longer cached, the reply is ignored.
 """
 
 from collections.abc import Iterable
@@ -18,35 +17,35 @@ import attrs
 from dwd.model.ids import InodeNumber
 from dwfs.cache.name_filters import NameFilters
 
-NAMES_MAX: Final = 1 << 17  # about 20 MiB; each directory counts as one, too. Shed: who was changed longest ago
-LEARNT_MAX: Final = NAMES_MAX // 4  # entries of a directory whose names are remembered from a listing
-_SHED_PART: Final = 16  # of them at once
-_MISSES: Final = (2, 16, 128)  # free names that the daemon was asked for: then a directory may be worth reading
-_READ_FOR_EACH: Final = 1024  # entries
-FREE: Final = InodeNumber(0)  # in place of an inode: nothing has this name
+NAMES_MAX: Final = 1 << 17  # about 20 MiB; each directory also counts as one; the least recently changed are evicted
+LEARNT_MAX: Final = NAMES_MAX // 4  # largest directory whose names are cached from a listing
+_SHED_PART: Final = 16  # evict 1/16 at once
+_MISSES: Final = (2, 16, 128)  # negative lookup counts at which reading the whole directory is considered
+_READ_FOR_EACH: Final = 1024  # directory entries allowed per miss
+FREE: Final = InodeNumber(0)  # in place of an inode number: a negative entry
 
 
 @attrs.define(eq=False)
 class _Directory:
-    changed: int  # the last change of its names that was made here
-    lost: int  # the last of those after which a name was forgotten
+    changed: int  # number of the last local change to its entries
+    lost: int  # number of the last local change after which a name was dropped
     names: dict[bytes, InodeNumber] = attrs.field(factory=dict)
-    taken: int = 0  # of the names, those that are not free
+    taken: int = 0  # number of positive entries
     misses: int = 0
 
 
 class NameCache:
-    """Names by their directories."""
+    """Cached directory entries, by directory."""
 
     def __init__(self, names_max: int = NAMES_MAX) -> None:
         self._directories: dict[InodeNumber, _Directory] = {}
         self._names_max = names_max
         self._count = 0
-        self._changes = 0  # the last change of any directory that is not remembered
+        self._changes = 0  # the last change to any directory that is not cached
         self.filters: Final = NameFilters()
 
     def get(self, parent: InodeNumber, name: bytes) -> InodeNumber | None:
-        """The inode under a name, or FREE; None: that is not known."""
+        """Return a name's inode number, FREE if the name is absent, or None if it is not cached."""
         directory = self._directories.get(parent)
         number = None if directory is None else directory.names.get(name)
         if number is None and (its := self.filters.get(parent)) is not None and its.lacks(name):
@@ -54,17 +53,17 @@ class NameCache:
         return number
 
     def is_whole(self, parent: InodeNumber, entries: int) -> bool:
-        """Whether all names of a directory are known, which has so many."""
+        """Return whether all names of a directory with `entries` entries are cached."""
         directory = self._directories.get(parent)
         return entries == (0 if directory is None else directory.taken)
 
     def listed(self, parent: InodeNumber) -> dict[bytes, InodeNumber]:
-        """The names that are known to lead somewhere."""
+        """Return a directory's cached positive entries."""
         directory = self._directories.get(parent)
         return {} if directory is None else {name: to for name, to in directory.names.items() if to != FREE}
 
     def put(self, parent: InodeNumber, name: bytes, number: InodeNumber, change: int) -> None:
-        """A name leads there since this change, which was made here; FREE: nowhere."""
+        """Set an entry as of local change number `change`; FREE makes it a negative entry."""
         directory = self._directory(parent)
         directory.changed = change
         self.filters.changed(parent, name)
@@ -72,7 +71,7 @@ class NameCache:
         self._shed()
 
     def drop(self, parent: InodeNumber, name: bytes, change: int) -> None:
-        """What the name leads to since this change is not known, or need not be."""
+        """Remove an entry from the cache as of local change number `change`."""
         directory = self._directory(parent)
         directory.changed = directory.lost = change
         self.filters.changed(parent, name)
@@ -80,7 +79,7 @@ class NameCache:
         self._shed()
 
     def learn(self, parent: InodeNumber, found: Iterable[tuple[bytes, InodeNumber]], asked: int) -> None:
-        """The daemon has said where names lead; it was asked after so many changes."""
+        """Cache entries from the reply to a request that was sent at change `asked`."""
         directory = self._directories.get(parent)
         if asked < (self._changes if directory is None else directory.lost):
             return
@@ -92,14 +91,14 @@ class NameCache:
         self._shed()
 
     def missed(self, parent: InodeNumber) -> int:
-        """The daemon was asked for a free name: how many entries the directory may have to be read for that now."""
+        """Count a negative lookup; return the largest directory size now worth reading in full, or 0."""
         directory = self._directory(parent)
         directory.misses += 1
         self._shed()
         return _READ_FOR_EACH * directory.misses if directory.misses in _MISSES else 0
 
     def forget(self, parent: InodeNumber, change: int) -> None:
-        """Forget the names of one directory; what was asked before this change is not learnt any more."""
+        """Invalidate one directory, and ignore replies to requests sent before `change`."""
         self.filters.forget(parent)
         directory = self._directories.get(parent)
         if directory is not None:
@@ -107,7 +106,7 @@ class NameCache:
             self._directories[parent] = _Directory(change, change)
 
     def clear(self, change: int) -> None:
-        """Forget all; what was asked before this change is not learnt any more."""
+        """Invalidate all directories, and ignore replies to requests sent before `change`."""
         self._directories.clear()
         self.filters.clear()
         self._count = 0
@@ -134,7 +133,7 @@ class NameCache:
             self._count -= 1
 
     def _shed(self) -> None:
-        """Many at once: the first of a dict whose first ones went is slow to find."""
+        """Evict in bulk: finding a dict's first key is slow after many deletions at the front."""
         if self._count <= self._names_max:
             return
         excess = self._count - self._names_max + self._names_max // _SHED_PART

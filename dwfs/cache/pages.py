@@ -1,4 +1,4 @@
-"""A page of a directory, kept by an open handle, so that a listing asks the daemon once a page, or not at all."""
+"""Directory pages cached by open handles, so that a listing needs at most one request per page."""
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
@@ -10,13 +10,13 @@ from dwd.namespace import keys
 from dwd.namespace.queries import Listed
 from dwd.wire.messages import Entries
 
-DOT_COOKIE = 1  # behind "."
-DOT_DOT_COOKIE = 2  # behind ".."; names have greater ones
+DOT_COOKIE = 1  # position after "."
+DOT_DOT_COOKIE = 2  # position after ".."; names have greater cookies
 _COOKIE = attrgetter("cookie")
 
 
 class DirectoryPage:
-    """Entries behind one cookie, found again by any cookie within."""
+    """The entries that follow one cookie. A listing can resume at any cookie within the page."""
 
     def __init__(self, start: int, entries: Entries) -> None:
         self._entries = entries.entries
@@ -25,12 +25,12 @@ class DirectoryPage:
         self._removed: set[bytes] = set()
 
     def holds(self, cookie: int) -> bool:
-        """Whether what follows a cookie is here."""
+        """Return whether this page has the entries that follow a cookie."""
         place = self._places.get(cookie)
         return place is not None and (place < len(self._entries) or self._complete)
 
     def behind(self, cookie: int) -> Iterator[Listed]:
-        """The entries that follow a cookie and are still there."""
+        """Iterate over the entries after a cookie, skipping removed ones."""
         entries = islice(self._entries, self._places[cookie], None)
         return filter(self._is_there, entries) if self._removed else entries
 
@@ -39,18 +39,18 @@ class DirectoryPage:
 
     @property
     def end(self) -> int | None:
-        """Where the next page starts; None when this is the last."""
+        """The cookie at which the next page starts, or None for the last page."""
         return None if self._complete or not self._entries else self._entries[-1].cookie
 
     def remove(self, name: bytes) -> None:
-        """A name is gone since the page was read."""
+        """Hide a name that was removed after the page was read."""
         self._removed.add(name)
 
 
 def whole_page(names: Collection[bytes], inodes: Sequence[Inode], cookie: int, seed: int) -> DirectoryPage | None:
-    """What follows a cookie, of a directory that is known whole: in the daemon's order, with its cookies.
+    """Build the page after a cookie for a fully cached directory, with the daemon's order and cookies.
 
-    None: two names have the same hash, and only the daemon says in which order they come (queries.list_rows).
+    Returns None if two names have the same hash, because only the daemon can order them (`queries.list_rows`).
     """
     cookies = keys.first_cookies(names, seed)
     if len(set(cookies)) < len(names):

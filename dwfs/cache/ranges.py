@@ -1,8 +1,8 @@
-"""The bytes of one file that are not stored yet: an ordered map of disjoint ranges to buffers.
+"""The unstored data of one file: an ordered map from disjoint ranges to buffers.
 
-Large writes are kept as they came, without copying. Small ones that follow each other grow one
-buffer, so that a file written byte by byte costs no object a byte. A buffer that grows belongs to
-one range alone: cutting it copies, so nothing that is being sent ever changes or moves.
+Large writes are kept without copying. Consecutive small writes are appended to one buffer, so a file written byte by
+byte does not cost an object per byte. A growable buffer belongs to a single range and is copied when the range is
+split, so data being sent never changes or moves.
 """
 
 from bisect import bisect_left, bisect_right
@@ -13,12 +13,12 @@ import msgspec
 
 from dwd.model.units import KIB
 
-GROWN_BYTES_MAX: Final = 128 * KIB  # a buffer grows no further: what copying it costs stays small
+GROWN_BYTES_MAX: Final = 128 * KIB  # limits the cost of copying a growable buffer
 _KEPT_SHARE: Final = 4  # a range of less than a quarter of its buffer is copied out, so that the rest is freed
 
 
 class Piece(msgspec.Struct, eq=False, gc=False):
-    """Bytes [start, start+length) of a file: they lie in `data` from `skip` on."""
+    """Bytes [start, start+length) of a file, held in `data` at offset `skip`."""
 
     start: int
     data: bytes | bytearray
@@ -27,15 +27,15 @@ class Piece(msgspec.Struct, eq=False, gc=False):
 
     @property
     def end(self) -> int:
-        """Where the range ends in the file."""
+        """The file offset at which the piece ends."""
         return self.start + self.length
 
     def view(self) -> memoryview:
-        """Its bytes, not copied."""
+        """Return the piece's bytes without copying."""
         return memoryview(self.data)[self.skip : self.skip + self.length]
 
     def part(self, start: int, end: int) -> "Piece":
-        """The piece of [start, end), which must lie inside."""
+        """Return the part [start, end), which must lie within this piece."""
         skip, length = self.skip + start - self.start, end - start
         if isinstance(self.data, bytearray) or length * _KEPT_SHARE < len(self.data):
             return Piece(start, bytes(memoryview(self.data)[skip : skip + length]), 0, length)
@@ -49,7 +49,7 @@ class Piece(msgspec.Struct, eq=False, gc=False):
         self.length += len(data)
 
     def replace(self, offset: int, data: bytes) -> bool:
-        """Overwrite in place; False when the buffer cannot be written or does not hold the range."""
+        """Overwrite in place; return False if the buffer is immutable or does not contain the range."""
         if not isinstance(self.data, bytearray) or offset < self.start or offset + len(data) > self.end:
             return False
         at = self.skip + offset - self.start
@@ -58,28 +58,28 @@ class Piece(msgspec.Struct, eq=False, gc=False):
 
 
 class Ranges:
-    """Disjoint pieces in order. Later writes win."""
+    """Disjoint pieces in file order. Later writes replace earlier ones."""
 
     def __init__(self) -> None:
         self._starts: list[int] = []
         self._pieces: list[Piece] = []
-        self.bytes = 0  # in all pieces together
+        self.bytes = 0  # total over all pieces
 
     def __len__(self) -> int:
-        """How many pieces there are."""
+        """Return the number of pieces."""
         return len(self._pieces)
 
     def __iter__(self) -> Iterator[Piece]:
-        """The pieces, in the order of the file."""
+        """Iterate over the pieces in file order."""
         return iter(self._pieces)
 
     @property
     def end(self) -> int:
-        """Where the last range ends; 0 when there is none."""
+        """The offset at which the last piece ends, or 0 if there is none."""
         return self._pieces[-1].end if self._pieces else 0
 
     def write(self, offset: int, data: bytes) -> None:
-        """Put bytes over whatever was there."""
+        """Write data, replacing any that it overlaps."""
         if not data:
             return
         if self._pieces:
@@ -89,7 +89,7 @@ class Ranges:
         self._insert(Piece(offset, data, 0, len(data)))
 
     def remove(self, start: int, end: int) -> None:
-        """Forget the bytes of [start, end)."""
+        """Remove the data in [start, end)."""
         first, last = self._touched(start, end)
         if first == last:
             return
@@ -104,18 +104,18 @@ class Ranges:
         self._starts[first:last] = [piece.start for piece in kept]
 
     def truncate(self, size: int) -> None:
-        """Forget what lies behind `size`."""
+        """Remove the data beyond `size`."""
         if self.end > size:
             self.remove(size, self.end)
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Remove all data."""
         self._starts.clear()
         self._pieces.clear()
         self.bytes = 0
 
     def take(self, bytes_max: int, pieces_max: int, busy: "Sequence[Ranges]" = ()) -> list[Piece]:
-        """Remove and return pieces from the front, up to the bounds; those that overlap `busy` stay."""
+        """Remove and return pieces from the front, up to the limits, skipping those that overlap `busy`."""
         taken: list[Piece] = []
         left: list[Piece] = []
         room = bytes_max
@@ -128,24 +128,24 @@ class Ranges:
                 continue
             if piece.length > room:
                 left.append(piece.part(piece.start + room, piece.end))
-                piece = piece.part(piece.start, piece.start + room)  # noqa: PLW2901  the part that fits is what we take
+                piece = piece.part(piece.start, piece.start + room)  # noqa: PLW2901  # take only the part that fits
             taken.append(piece)
             room -= piece.length
         self._replace_all(left)
         return taken
 
     def add(self, pieces: Sequence[Piece]) -> None:
-        """Put pieces where nothing is."""
+        """Insert pieces, which must not overlap existing ones."""
         for piece in pieces:
             self._insert(piece)
 
     def overlaps(self, start: int, end: int) -> bool:
-        """Whether any byte of [start, end) is here."""
+        """Return whether any byte of [start, end) is present."""
         first, last = self._touched(start, end)
         return first < last
 
     def covers(self, start: int, end: int) -> bool:
-        """Whether every byte of [start, end) is here."""
+        """Return whether every byte of [start, end) is present."""
         for piece in self._between(start, end):
             if piece.start > start:
                 return False
@@ -153,7 +153,7 @@ class Ranges:
         return start >= end
 
     def overlay(self, target: bytearray, offset: int) -> None:
-        """Copy what is here over the bytes of `target`, which lies at `offset` of the file."""
+        """Copy the data over `target`, which starts at file offset `offset`."""
         end = offset + len(target)
         for piece in self._between(offset, end):
             low, high = max(piece.start, offset), min(piece.end, end)
@@ -165,7 +165,7 @@ class Ranges:
         return self._pieces[first:last]
 
     def _touched(self, start: int, end: int) -> tuple[int, int]:
-        """The slice of pieces that share a byte with [start, end)."""
+        """Return the index range of the pieces that overlap [start, end)."""
         if start >= end:
             return 0, 0
         first = bisect_right(self._starts, start)
@@ -174,7 +174,7 @@ class Ranges:
         return first, max(first, bisect_left(self._starts, end))
 
     def _write_in_place(self, offset: int, data: bytes) -> bool:
-        """Grow the piece that ends here, or overwrite inside one; False if neither is possible."""
+        """Append to the piece that ends at `offset`, or overwrite within one; return whether that worked."""
         position = bisect_right(self._starts, offset)
         if not position:
             return False

@@ -1,8 +1,8 @@
-"""What will be read of an open file next: the rest of a stream.
+"""Read-ahead prediction for sequential reads.
 
-Rules: what is asked ahead lies behind the last read and within the file, and nothing is named twice while the stream
-lasts. The window grows with it, so who stops has wasted no more than he has read. Pieces are longer than the kernel's
-requests, for the daemon pays for each. Reads that lie far apart are foreseen by dwfs.cache.strides.
+Predicted ranges lie after the last read and within the file, and none is returned twice for the same stream. The window
+grows with the stream, so a reader that stops has wasted no more than it has read. Pieces are larger than the kernel's
+requests, because the daemon has a per-request cost. See dwfs.cache.strides for reads that are far apart.
 """
 
 from typing import Final, NamedTuple
@@ -11,33 +11,33 @@ from dwd.model.limits import READ_BYTES_MAX
 from dwd.model.units import KIB, MIB, round_up
 
 PIECE_BYTES: Final = READ_BYTES_MAX
-STREAM_BYTES_LEAST: Final = 4 * MIB  # in a row: less may be the kernel's reading ahead of one read at random
-WINDOW_BYTES_MAX: Final = 8 * MIB  # beyond the last read; twice as much measured no better
-GAP_BYTES_MAX: Final = 64 * KIB  # between two reads of a stream: what is passed over costs less than a request
+STREAM_BYTES_LEAST: Final = 4 * MIB  # consecutive bytes; less may be kernel read-ahead around one random read
+WINDOW_BYTES_MAX: Final = 8 * MIB  # beyond the last read; doubling it gave no measurable gain
+GAP_BYTES_MAX: Final = 64 * KIB  # between reads of a stream; skipped data this small costs less than a request
 
 
 class Span(NamedTuple):
-    """Bytes of a file."""
+    """A byte range of a file."""
 
     start: int
     end: int
 
     @property
     def length(self) -> int:
-        """How many."""
+        """The length in bytes."""
         return self.end - self.start
 
 
 class Pattern:
-    """The reads through one handle."""
+    """Sequential read detector for one file handle."""
 
     def __init__(self) -> None:
         self._end = 0  # of the last read
-        self._streamed = 0  # bytes in a row
-        self._next = 0  # nothing before it is to be asked for
+        self._streamed = 0  # consecutive bytes read
+        self._next = 0  # prefetching resumes at this offset
 
     def follows(self, read: Span) -> bool:
-        """Take note of a read; False: it ends the stream, and what was asked ahead will not be read."""
+        """Record a read; return False if it ends the stream, so that prefetched data is no longer needed."""
         goes_on = 0 <= read.start - self._end <= GAP_BYTES_MAX
         if goes_on:
             self._streamed += read.end - self._end
@@ -47,7 +47,7 @@ class Pattern:
         return goes_on
 
     def ahead(self, size: int, room: int) -> list[Span]:
-        """What is to be asked for now of a file of this size, so many bytes at most."""
+        """Return the ranges to prefetch now from a file of `size` bytes, at most `room` bytes in total."""
         if self._streamed < STREAM_BYTES_LEAST:
             return []
         first = max(self._next, round_up(self._end, PIECE_BYTES))

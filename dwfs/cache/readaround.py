@@ -1,8 +1,8 @@
-"""Which files are worth fetching whole: those that are read in small pieces at random, again and again.
+"""Policy for prefetching whole files that receive repeated small random reads.
 
-The kernel reads such a file page by page, and each page costs a request. After MISSES_LEAST of them the rest
-of the file is fetched in windows and given to the kernel, which then asks no more. A file is fetched once
-for each revision (the log index of its inode's last change, DESIGN D3).
+The kernel reads such a file page by page, at one request per page. After MISSES_LEAST misses, the file is fetched in
+windows and pushed into the kernel's page cache, which ends the requests. A file is fetched once per revision (the log
+index of its inode's last change).
 """
 
 from collections.abc import Iterator
@@ -11,21 +11,21 @@ from typing import Final
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.units import GIB, MIB
 
-WINDOW_BYTES: Final = 1 * MIB  # the most that one read may ask; a quarter of a segment
-MISSES_LEAST: Final = 16  # small reads that found nothing: fewer may be a look at a header or an index
-FILE_BYTES_MAX: Final = 1 * GIB  # pass over: of a larger file most would never be asked for
-_FILES_MAX: Final = 1024  # remembered; the oldest is forgotten, and may be fetched once more
+WINDOW_BYTES: Final = 1 * MIB  # the maximum size of one read
+MISSES_LEAST: Final = 16  # small read misses; fewer may just be a header or index lookup
+FILE_BYTES_MAX: Final = 1 * GIB  # larger files are skipped: most of their data would never be read
+_FILES_MAX: Final = 1024  # files tracked; the oldest is evicted and may be fetched again
 
 
 class ReadAround:
-    """Counts misses by file."""
+    """Per-file counts of small read misses."""
 
     def __init__(self, file_bytes_max: int = FILE_BYTES_MAX) -> None:
         self._file_bytes_max = file_bytes_max
         self._misses: dict[InodeNumber, tuple[LogIndex, int]] = {}
 
     def missed(self, number: InodeNumber, changed: LogIndex, size: int) -> bool:
-        """A small read of a file found nothing cached; True once, when the file is to be fetched."""
+        """Count a small read miss; return True once per revision, when the file should be fetched."""
         if not WINDOW_BYTES < size <= self._file_bytes_max:
             return False
         revision, count = self._misses.pop(number, (changed, 0))
@@ -37,6 +37,6 @@ class ReadAround:
 
 
 def windows(size: int) -> Iterator[tuple[int, int]]:
-    """Offsets and lengths that cover a file."""
+    """Yield the offsets and lengths of the windows that cover a file."""
     for start in range(0, size, WINDOW_BYTES):
         yield start, min(WINDOW_BYTES, size - start)

@@ -1,7 +1,7 @@
-"""Which inodes the kernel knows and applications hold open, and so which orphans must stay alive.
+"""Reference counts of the inodes that the kernel knows or applications have open.
 
-An orphan is an inode whose last name is gone. It may be released once the kernel has forgotten it
-and no handle is open; until then it is held, also over a restart of the daemon.
+An orphan is an inode whose last link has been removed. It may be released once the kernel has forgotten it and no
+handle is open. Until then the mount holds it, even across a daemon restart.
 """
 
 from collections.abc import Iterable
@@ -16,14 +16,14 @@ class References:
         self._lookups: dict[InodeNumber, int] = {}
         self._opens: dict[InodeNumber, int] = {}
         self._orphans: set[InodeNumber] = set()
-        self._free: list[InodeNumber] = []  # orphans that nobody holds any more, not taken yet
+        self._free: list[InodeNumber] = []  # unreferenced orphans not yet passed to take_free()
 
     def looked_up(self, number: InodeNumber) -> None:
-        """The kernel was told of an inode."""
+        """Increment an inode's kernel lookup count."""
         self._lookups[number] = self._lookups.get(number, 0) + 1
 
     def forgotten(self, number: InodeNumber, count: int) -> None:
-        """The kernel gives back `count` lookups."""
+        """Decrease an inode's kernel lookup count by `count`."""
         left = self._lookups.get(number, 0) - count
         if left > 0:
             self._lookups[number] = left
@@ -32,11 +32,11 @@ class References:
         self._free_if_unheld(number)
 
     def opened(self, number: InodeNumber) -> None:
-        """A handle was opened."""
+        """Record that a handle was opened."""
         self._opens[number] = self._opens.get(number, 0) + 1
 
     def closed(self, number: InodeNumber) -> None:
-        """A handle was closed."""
+        """Record that a handle was closed."""
         left = self._opens[number] - 1
         if left:
             self._opens[number] = left
@@ -45,37 +45,37 @@ class References:
         self._free_if_unheld(number)
 
     def orphaned(self, numbers: Iterable[InodeNumber]) -> None:
-        """These lost their last name."""
+        """Record that these inodes have lost their last link."""
         for number in numbers:
             self._orphans.add(number)
             self._free_if_unheld(number)
 
     def was_known(self, number: InodeNumber) -> bool:
-        """Whether the kernel had an inode before it was last told of it."""
+        """Return whether the kernel already knew an inode before the latest lookup."""
         return self._lookups.get(number, 0) > 1
 
     def is_open(self, number: InodeNumber) -> bool:
-        """Whether a handle is open."""
+        """Return whether an inode has an open handle."""
         return number in self._opens
 
     def is_orphan(self, number: InodeNumber) -> bool:
-        """Whether it has no name."""
+        """Return whether an inode is an orphan that is still referenced."""
         return number in self._orphans
 
     def open_numbers(self) -> tuple[InodeNumber, ...]:
-        """All inodes with an open handle."""
+        """Return all inodes with an open handle."""
         return tuple(self._opens)
 
     def holding(self) -> tuple[InodeNumber, ...]:
-        """All orphans that must stay alive."""
+        """Return all orphans that must be kept."""
         return tuple(self._orphans)
 
     def free_count(self) -> int:
-        """How many orphans wait to be released."""
+        """Return the number of orphans waiting to be released."""
         return len(self._free)
 
     def take_free(self, count_max: int) -> tuple[InodeNumber, ...]:
-        """Orphans that nobody holds any more, to be released."""
+        """Remove and return up to `count_max` unreferenced orphans, for the caller to release."""
         taken, self._free = self._free[:count_max], self._free[count_max:]
         return tuple(taken)
 

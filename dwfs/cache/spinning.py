@@ -1,47 +1,47 @@
-"""Whether looking again at once is worth it: a decision from what the last looks found.
+"""Adaptive busy-polling policy, based on the results of recent polls.
 
-A look that finds a request within the spin saves parking in trio and waking up; one that finds nothing
-wastes the spin. Spinning stops after some misses in a row, and starts again when requests come
-close together.
+A spin that finds a request saves parking in trio and waking up; one that finds nothing wastes CPU. Spinning stops after
+several consecutive misses and resumes when requests arrive in a burst.
 
-A wait begins busily and goes on asleep. On a machine with other work the program that is to bring the next request
-needs the core that we are busy on: where being busy has found nothing for some waits, it is left out for many.
+A wait starts with a busy phase and continues with a short sleep. On a loaded machine, the program that will send the
+next request may need the core that is spinning. If the busy phase fails for several waits, it is therefore skipped for
+many.
 """
 
 from typing import Final
 
 import attrs
 
-MISSES_MAX: Final = 4  # in a row; a program that thinks between its calls is not worth a core
-GAP_S_MAX: Final = 0.002  # requests further apart than this do not come in a burst
-BURST_LEAST: Final = 4  # requests that close together
-LATE_MAX: Final = 8  # waits in a row that were busy in vain, and then found something asleep
-QUIET_WAITS: Final = 256  # are then asleep from the start
+MISSES_MAX: Final = 4  # consecutive; a program that computes between calls is not worth a core
+GAP_S_MAX: Final = 0.002  # requests further apart than this are not a burst
+BURST_LEAST: Final = 4  # closely spaced requests that make a burst
+LATE_MAX: Final = 8  # consecutive waits that found a request only in the sleep phase
+QUIET_WAITS: Final = 256  # waits that then skip the busy phase
 
 
 @attrs.define
 class SpinPolicy:
-    """What one kind of wait has learnt."""
+    """Busy-polling state for one kind of wait."""
 
     misses: int = 0
     burst: int = 0
     last: float = float("-inf")
     late: int = 0
-    quiet: int = 0  # waits to come
-    is_busy: bool = False  # the wait in hand began so
+    quiet: int = 0  # remaining waits that skip the busy phase
+    is_busy: bool = False  # the current wait began with a busy phase
 
     def begin(self) -> bool:
-        """Whether to begin the next wait busily."""
+        """Start a wait; return whether it should begin with a busy phase."""
         self.is_busy = not self.quiet
         self.quiet -= not self.is_busy
         return self.is_busy
 
     def found_busily(self) -> None:
-        """That was worth it."""
+        """Record that the busy phase found input."""
         self.late = 0
 
     def found_asleep(self) -> None:
-        """Sleeping found something; whether being busy had found nothing before counts."""
+        """Record that the sleep phase found input, which counts against a preceding busy phase."""
         self.late += self.is_busy
         if self.late >= LATE_MAX:
             self.late, self.quiet = 0, QUIET_WAITS
@@ -52,21 +52,21 @@ class SpinPolicy:
         return self.misses < MISSES_MAX
 
     def hit(self, now: float) -> None:
-        """The spin found something."""
+        """Record a spin that found input."""
         self.misses = 0
         self.last = now
 
     def missed(self) -> None:
-        """The spin found nothing."""
+        """Record a spin that found nothing."""
         self.misses += 1
 
     def parked(self, now: float) -> None:
-        """Something came after parking, without or after a spin."""
+        """Record input that arrived after parking, with or without a spin before it."""
         self.came_after(now - self.last)
         self.last = now
 
     def came_after(self, seconds: float) -> None:
-        """Something that was parked for came so long after what went before it."""
+        """Record that input arrived after parking, `seconds` after the preceding event."""
         self.burst = self.burst + 1 if seconds < GAP_S_MAX else 0
         if self.burst >= BURST_LEAST:
             self.misses = 0

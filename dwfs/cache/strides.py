@@ -1,9 +1,11 @@
-"""What will be read of an open file next: records at a constant distance, forwards or backwards.
+"""Read-ahead prediction for strided reads: records at a constant distance, forward or backward.
 
-Rules: a record is one request of the kernel, and none is named twice while the stride lasts. Half as many are named
-ahead as steps were seen, so who stops has wasted no more than half as many as he has read. What follows closely
-forwards is a stream (dwfs.cache.readahead). The kernel asks for whole pages: where the distance is no multiple of one,
-steps and lengths waver by a page, and a record is named with as much around it as that may come to.
+A record is one kernel request, and none is returned twice for the same stride. The number of records prefetched is half
+the number of steps observed, so a reader that stops has wasted at most half of what it has read. Closely spaced forward
+reads are a sequential stream (dwfs.cache.readahead).
+
+The kernel requests whole pages. If the stride is not a multiple of the page size, steps and lengths vary by up to a
+page, and each predicted record is padded to allow for that.
 """
 
 from typing import Final
@@ -13,26 +15,27 @@ from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX
 from dwfs.cache.readahead import GAP_BYTES_MAX, WINDOW_BYTES_MAX, Span
 
 PAGE_BYTES: Final = 4 * KIB
-STEPS_LEAST: Final = 3  # alike: two happen by chance
+STEPS_LEAST: Final = 3  # equal steps; two can occur by chance
 RECORDS_MAX: Final = 8  # beyond the last read
-# Near records share a shard, which the daemon fetches whole at the second: each that comes before that costs a thread.
+# Nearby records share a shard, which the daemon fetches whole on the second read. Each request that arrives before then
+# costs a thread.
 _STEP_BYTES_FOR_EACH: Final = 128 * KIB
-RECORD_BYTES_MAX: Final = 1 * MIB  # the kernel asks for no more at a time
+RECORD_BYTES_MAX: Final = 1 * MIB  # the kernel's largest request
 
 
 class Stride:
-    """The reads through one handle."""
+    """Strided read detector for one file handle."""
 
     def __init__(self) -> None:
-        self.reads = 0  # so far; records are numbered by the read that will want them
+        self.reads = 0  # reads so far; a record is numbered by the read that will need it
         self._first = self._last = Span(0, 0)  # of the stride
-        self._step = 0  # its first
+        self._step = 0  # the first step of the stride
         self._steps = 0
         self._wavers = False
-        self._named = 0  # the last record that was
+        self._named = 0  # the last record predicted
 
     def follows(self, read: Span) -> bool:
-        """Take note of a read; False: it ends the stride, and what was asked ahead will not be read."""
+        """Record a read; return False if it ends the stride, so that prefetched data is no longer needed."""
         last, self._last = self._last, read
         self.reads += 1
         step = read.start - last.start
@@ -47,12 +50,12 @@ class Stride:
         return False
 
     def ahead(self, size: int, room: int) -> dict[int, Span]:
-        """The records that are to be asked for now of a file of this size, so many bytes at most."""
+        """Return the records to prefetch now from a file of `size` bytes, at most `room` bytes in total."""
         if self._steps < STEPS_LEAST or self._last.length > RECORD_BYTES_MAX:
             return {}
         most = min(self._steps // 2, RECORDS_MAX, max(1, abs(self._step) // _STEP_BYTES_FOR_EACH))
         if self._named - self.reads > most // 2:
-            return {}  # several at a time: the daemon is woken once for them
+            return {}  # prefetch in batches, so the daemon wakes once for several records
         records: dict[int, Span] = {}
         for number in range(max(self._named, self.reads) + 1, self.reads + most + 1):
             start, end = self._record(number - self.reads)
@@ -65,10 +68,14 @@ class Stride:
         return records
 
     def _record(self, steps: int) -> Span:
-        """So many steps on. The mean step is off by less than a page over all steps seen, so by half a page there."""
+        """Predict the record `steps` steps ahead.
+
+        The mean step is off by less than a page over all observed steps, so the prediction is off by at most half a
+        page.
+        """
         moved = (self._last.start - self._first.start) * steps // self._steps
         margin, unit = (PAGE_BYTES // 2, PAGE_BYTES) if self._wavers else (0, 1)
-        if self._last.length - 2 * margin <= SMALL_BYTES_MAX:  # such a read fetches its block
+        if self._last.length - 2 * margin <= SMALL_BYTES_MAX:  # a small read fetches its whole block
             unit = BLOCK_BYTES
         start, end = self._last.start + moved - margin, self._last.end + moved + margin
         return Span(start - start % unit, round_up(end, unit))

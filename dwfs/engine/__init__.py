@@ -1,4 +1,4 @@
-"""Performs what the file system does: asks the daemon, keeps the caches true, sends what is dirty.
+"""File system logic: sends requests to the daemon, keeps the caches coherent and flushes dirty data.
 
-Errors are Refusals and Faults; only dwfs.errno_map turns them into an errno.
+Errors are raised as `Refusal` or `Fault`. Only dwfs.errno_map converts them to errno values.
 """

@@ -1,15 +1,18 @@
-"""Changes of the namespace that are answered before the daemon has them: alone on the volume, or under write leases.
+"""Metadata write-back: namespace changes that return before the daemon has applied them.
 
-What apply() makes of a change on what this mount knows (dwfs.cache.foresight) is the answer; the change itself goes to
-the daemon in its order, with the time that was shown and an inode number that the daemon has lent, and nobody waits for
-it. It comes before all that is asked afterwards, so an fsync makes it durable, and a listing has it. What is not
-known here, or would be refused, goes to the daemon as ever, and so does everything while the daemon is slow, away or
-nearly full: then who asks hears what became of it.
+Write-back requires exclusive access or write leases. The result comes from running `apply` on the mount's caches
+(dwfs.cache.foresight). The change is then sent asynchronously and in order, with the timestamp already shown to the
+application and an inode number lent by the daemon. It precedes all later requests, so fsync makes it durable and
+listings include it.
 
-Should the daemon decline what was foreseen, all that is known is forgotten, and the error is told once: to who has the
-file open, or at the next change of what it concerns; but who removes names is not held up.
+A change is sent synchronously if it depends on uncached state or would be refused, or if the daemon is slow, offline or
+nearly full. The caller then receives the real result.
 
-Bounds: UNANSWERED_MAX changes (who brings more waits), and none goes ahead while one has waited for LATE_S.
+If the daemon refuses a speculative change, all caches are invalidated and the error is reported once: to the file's
+open handles, or on the next change to an affected inode. Removals never fail for this reason.
+
+At most UNANSWERED_MAX changes are outstanding; further callers wait. Write-back is suspended while any change has been
+outstanding for LATE_S.
 """
 
 import errno
@@ -53,9 +56,9 @@ from dwfs.patience import Patience
 
 UNANSWERED_MAX: Final = 1024
 LATE_S: Final = 1.0
-_WARY_S: Final = 10.0  # after the daemon has declined something, it is waited for
+_WARY_S: Final = 10.0  # changes are synchronous for this long after a refusal
 _NUMBERS: Final = 1 << 14  # inode numbers lent at a time
-_FAILURES_MAX: Final = 1024  # untold; the oldest is dropped: the log has it
+_FAILURES_MAX: Final = 1024  # unreported errors; the oldest is dropped, but has been logged
 
 log = logging.getLogger(__name__)
 
@@ -64,13 +67,13 @@ class _Foreseen(msgspec.Struct, frozen=True, gc=False):
     operation: NamespaceOperation
     done: Done
     since: float
-    unsent: tuple[InodeNumber, ...]  # what it removes, and has or may get bytes that are dropped for that
+    unsent: tuple[InodeNumber, ...]  # removed files whose current or future dirty data is discarded as a result
 
 
 class Ahead:
-    """What the daemon will have."""
+    """Speculative namespace changes that the daemon has not yet acknowledged."""
 
-    def __init__(  # noqa: PLR0913  the engine's parts meet here
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         client: Client,
@@ -92,36 +95,36 @@ class Ahead:
         self._flusher = flusher
         self._handles = handles
         self._patience = patience
-        self._unanswered: dict[int, _Foreseen] = {}  # by their changes
-        self._answered: trio.Event | None = None  # somebody waits for the next answer
+        self._unanswered: dict[int, _Foreseen] = {}  # by change number
+        self._answered: trio.Event | None = None  # present while a task waits for the next reply
         self._taking = trio.Lock()
         self._next_number = self._numbers_end = 0
         self._wary_until = 0.0
-        self._fault = 0  # errno of the last change that a fault kept from happening
-        self._fault_until = 0.0  # until then what came behind it may be refused for want of it
-        self._failures: dict[InodeNumber, int] = {}  # errno, by what it concerns
-        self.lends = False  # the daemon knows of all this
+        self._fault = 0  # errno of the last change that failed with a fault
+        self._fault_until = 0.0  # until then, refusals of later changes are attributed to that fault
+        self._failures: dict[InodeNumber, int] = {}  # errno by affected inode
+        self.lends = False  # whether the daemon supports metadata write-back
         self._seed: int | None = None  # of name hashes
 
     def __len__(self) -> int:
-        """How many changes the daemon has not answered."""
+        """Return the number of unacknowledged changes."""
         return len(self._unanswered)
 
     def welcomed(self, *, lends: bool, seed: int | None) -> None:
-        """A connection is up; what is left of the numbers that were lent before is not used."""
+        """Handle a new connection, discarding any unused inode numbers lent earlier."""
         self.lends = lends
         self._seed = seed
         self._next_number = self._numbers_end = 0
 
     async def perform(self, operation: NamespaceOperation) -> Done | None:
-        """Make a change here; None: it is the daemon's to make.
+        """Apply a change speculatively; return None if the caller must send it synchronously.
 
         Raises:
-            NamespaceRefusal: an earlier change of the same thing was declined, and nobody has heard of it yet.
-            Unreachable: the daemon answered none of too many within the bound.
-            Interrupted: who waits for that has a signal.
+            NamespaceRefusal: an earlier change to the same inode was refused and has not been reported yet.
+            Unreachable: too many changes are outstanding, and waiting for them timed out.
+            Interrupted: the requesting process has a pending signal.
         """
-        if self._failures and not isinstance(operation, Unlink | RemoveDirectory):  # removing helps a full volume
+        if self._failures and not isinstance(operation, Unlink | RemoveDirectory):  # removals help on a full volume
             self.tell_failure(*_concerned(operation))
         if isinstance(operation, LeaveWhiteout) or not self._may_go():
             return None  # no number is lent for a whiteout
@@ -129,7 +132,9 @@ class Ahead:
         is_full = len(self._unanswered) >= UNANSWERED_MAX
         if is_full or (is_new and self._next_number == self._numbers_end):
             if is_full:
-                with self._patience.bounded("the daemon answers no change of names within the bound", Mutate.__name__):
+                with self._patience.bounded(
+                    "timed out waiting for the daemon to acknowledge metadata changes", Mutate.__name__
+                ):
                     await self._wait_until_fewer(UNANSWERED_MAX // 2)
             if is_new:
                 await self._take_numbers()
@@ -138,26 +143,26 @@ class Ahead:
         return self._foresee_alone(operation) if self._coherence.exclusive else self._foresee_leased(operation)
 
     def listing(self, number: InodeNumber, cookie: int) -> DirectoryPage | None:
-        """What follows a cookie in a directory, as the daemon will have it; None: ask it."""
+        """Return the entries after a cookie from the caches, or None if the daemon must be asked."""
         if self._seed is None or not (self._coherence.exclusive or self._coherence.leases.trusts_all(number)):
             return None
         return self._foresight.listing(number, cookie, self._seed)
 
     async def settle(self) -> None:
-        """Return when the daemon has answered everything, however long that takes."""
+        """Wait, with no timeout, until the daemon has answered every outstanding change."""
         await self._wait_until_fewer(1)
 
     def forget(self) -> None:
-        """Nothing that is known of the namespace may be relied on."""
+        """Invalidate all cached metadata."""
         self._inodes.forget_all()
         self._foresight.forget()
 
     def tell_failure(self, *numbers: InodeNumber) -> None:
-        """Raise what became of an earlier change of one of these, once."""
+        """Raise the unreported error of an earlier change to one of these inodes. Each is raised once."""
         for number in numbers:
             failure = self._failures.pop(number, 0)
             if failure:
-                raise NamespaceRefusal(failure, f"an earlier change of inode {number} was declined")
+                raise NamespaceRefusal(failure, f"an earlier change to inode {number} was refused")
 
     def _may_go(self) -> bool:
         if not ((self._coherence.exclusive or self._coherence.leases) and self.lends and self._client.is_connected):
@@ -220,7 +225,7 @@ class Ahead:
             await self._answered.wait()
 
     def _heard(self, change: int, call: Call) -> None:
-        """What the daemon made of it."""
+        """Handle the daemon's reply to a speculative change."""
         foreseen = self._unanswered.pop(change)
         expected = foreseen.done.inodes
         reply = call.reply
@@ -239,8 +244,10 @@ class Ahead:
             self._fault, self._fault_until = number, now + _WARY_S
         elif now < self._fault_until:
             number = self._fault
-        level = logging.WARNING if now < self._fault_until else logging.ERROR  # then our own foresight was wrong
-        log.log(level, "the daemon did not do what was foreseen: %s: %s", foreseen.operation, failure)
+        level = logging.WARNING if now < self._fault_until else logging.ERROR  # ERROR: the speculation itself was wrong
+        log.log(
+            level, "the daemon did not apply a speculative change as predicted: %s: %s", foreseen.operation, failure
+        )
         self.forget()
         self._wary_until = now + _WARY_S
         if _was_never_there(foreseen.operation, failure):
@@ -264,13 +271,13 @@ def _errno_of(failure: DwError | None) -> int:
 
 
 def _was_never_there(operation: NamespaceOperation, failure: DwError | None) -> bool:
-    """Whether a name was to go that is not there: so nobody is the worse for it."""
+    """Return whether a removal failed only because the name did not exist, which is harmless."""
     is_missing = isinstance(failure, NamespaceRefusal) and failure.number == errno.ENOENT
     return is_missing and isinstance(operation, Unlink | RemoveDirectory)
 
 
 def _concerned(operation: NamespaceOperation) -> tuple[InodeNumber, ...]:
-    """Whose next change tells of a failure of this one."""
+    """Return the inodes whose next change reports a failure of this operation."""
     match operation:
         case MakeNode(parent=parent) | Link(parent=parent) | Unlink(parent=parent) | RemoveDirectory(parent=parent):
             return (parent,)

@@ -1,4 +1,4 @@
-"""The engine put together, for a mount and for whoever tests one without a kernel."""
+"""Construction of the engine, for a mount or for tests that run without a kernel."""
 
 from typing import TypedDict
 
@@ -30,7 +30,7 @@ from dwfs.patience import Patience
 
 @attrs.frozen
 class Engine:
-    """Its parts."""
+    """The components of the engine."""
 
     coherence: Coherence
     references: References
@@ -46,10 +46,10 @@ class Engine:
     directories: Directories
     files: Files
     namespace: Namespace
-    disk: DiskCache  # whoever has a folder for it runs it
+    disk: DiskCache  # the caller runs it if a cache directory is configured
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Start its tasks."""
+        """Start the engine's background tasks."""
         await nursery.start(self.flusher.run)
         for part in (self.feeder, self.orphans, self.listener, self.leasing):
             nursery.start_soon(part.run)
@@ -64,7 +64,7 @@ class _Common(TypedDict):
 def assemble(
     client: Client, listener: Listener, options: MountOptions, patience: Patience, feed_pages: FeedPages
 ) -> Engine:
-    """Introduce the parts to each other. The client's observer is there before them."""
+    """Create the engine's components and connect them to the existing client and listener."""
     coherence, references = listener.coherence, listener.references
     names, handles, dirty = NameCache(), Handles(), Dirty()
     inodes = Inodes(client, coherence, dirty)

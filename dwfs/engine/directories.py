@@ -1,4 +1,4 @@
-"""Listing directories: page by page from the daemon, entry by entry to the kernel."""
+"""Directory listing: fetches pages from the daemon and passes entries to the kernel."""
 
 from collections.abc import Callable
 from time import monotonic
@@ -22,15 +22,15 @@ from dwfs.engine.inodes import Inodes
 from dwfs.handles import DirectoryHandle, Handles
 from dwfs.lately import LATELY, listed
 
-_FIRST_ENTRIES: Final = 256  # of a listing: more than the kernel takes at a time, and the next page is on its way then
+_FIRST_ENTRIES: Final = 256  # first page: more than the kernel takes at once, which leaves time to prefetch the next
 
-Take: TypeAlias = Callable[[bytes, Inode, int], bool]  # name, inode, cookie behind it; False: there is no room
+Take: TypeAlias = Callable[[bytes, Inode, int], bool]  # name, inode, next cookie; returns False when the buffer is full
 
 
 class Directories:
-    """Open directories."""
+    """Operations on directory handles."""
 
-    def __init__(  # noqa: PLR0913  the engine's parts meet here
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         client: Client,
@@ -52,16 +52,16 @@ class Directories:
         self._handles = handles
 
     def open(self, number: InodeNumber, opener: int = 0) -> int:
-        """Open a directory."""
+        """Open a directory and return its handle."""
         self._references.opened(number)
         return self._handles.open_directory(number, opener)
 
     def close(self, fh: int) -> InodeNumber:
-        """Close it; says which it was."""
+        """Close a directory handle and return its inode number."""
         return self._handles.close_directory(fh).number
 
     async def feed(self, fh: int, cookie: int, take: Take) -> None:
-        """Hand over what follows a cookie until `take` has no room, or the directory ends."""
+        """Pass the entries after a cookie to `take`, until it returns False or the directory ends."""
         handle, began = self._handles.directory(fh), monotonic()
         await self._feed(handle, cookie, take)
         if handle.listing is not None:
@@ -79,7 +79,10 @@ class Directories:
             position = await self._hand_over(await self._page(handle, position), position, take)
 
     async def _hand_over(self, page: DirectoryPage, position: int, take: Take) -> int | None:
-        """Returns where to go on; None: nowhere for now. A page may be void after a wait, so it is left then."""
+        """Pass a page's entries to `take`; return the cookie at which to continue, or None to stop.
+
+        This returns early after any wait, because the page may have become stale.
+        """
         shown, newest, looked_up = self._inodes.shown, self._inodes.cache.newest, self._references.looked_up
         for entry in page.behind(position):
             stored = newest(entry.inode)
@@ -95,24 +98,24 @@ class Directories:
         return page.end
 
     def removed(self, parent: InodeNumber, name: bytes) -> None:
-        """A name is gone: pages that were read before must not bring it back."""
+        """Hide a removed name in the pages that open handles have already read."""
         for handle in self._handles.directories_of(parent):
             handle.ahead = None
             if handle.page is not None:
                 handle.page.remove(name)
 
     def replaced(self, parent: InodeNumber) -> None:
-        """A name leads elsewhere: pages that were read before are void."""
+        """Discard a directory's cached pages after one of its entries was replaced."""
         for handle in self._handles.directories_of(parent):
             handle.page = handle.ahead = None
 
     async def sync(self, fh: int) -> None:
-        """Make all that was done so far durable. Raises what became of a change of this directory, too."""
+        """Make all earlier changes durable, and raise any unreported error of a change to this directory."""
         await self._client.call(Barrier())
         self._ahead.tell_failure(self._handles.directory(fh).number)
 
     def read_names(self, number: InodeNumber, entries_max: int) -> None:
-        """Ask for all names of a directory in which free ones are looked for, and go on; not if it has too many."""
+        """Prefetch a directory's names in the background to answer negative lookups, unless it is too large."""
         directory = self._inodes.cache.get(number)
         if directory is not None and directory.size <= min(entries_max, LEARNT_MAX):
             self._read_names(number, 0)
@@ -122,7 +125,7 @@ class Directories:
 
         def heard(call: Call) -> None:
             if not isinstance(call.reply, Entries) or asked.forgotten != self._inodes.forgotten:
-                return  # it was only meant to save time
+                return  # the prefetch is only an optimization
             self._inodes.learn((entry.inode for entry in call.reply.entries), asked)
             self._learn_names(number, call.reply, asked)
             if call.reply.entries and not call.reply.complete:
@@ -131,7 +134,7 @@ class Directories:
         call.when_over(heard)
 
     async def _page(self, handle: DirectoryHandle, position: int) -> DirectoryPage:
-        """What follows a position; none of it was read before the mount last forgot what it knew."""
+        """Return the page that follows a position, read after the last cache invalidation."""
         if position == 0:
             handle.page = None
         while handle.page is None or self._is_void(handle) or not handle.page.holds(position):
@@ -146,20 +149,20 @@ class Directories:
         return handle.page
 
     def _is_void(self, handle: DirectoryHandle) -> bool:
-        """Whether inodes of its pages may be older than what was known of them and forgotten."""
+        """Return whether the handle's pages may be older than inodes since invalidated or evicted."""
         return handle.forgotten != self._inodes.forgotten or handle.sheds != self._inodes.cache.sheds
 
     async def _read_page(self, handle: DirectoryHandle, position: int) -> None:
         asked, call = self._asked(handle, position)
         entries = expect(await self._client.answer_to(call), Entries)
         handle.page, handle.forgotten = DirectoryPage(position, entries), asked.forgotten
-        if handle.page.end is not None:  # the daemon reads on while the kernel takes this page
+        if handle.page.end is not None:  # prefetch the next page while the kernel consumes this one
             handle.ahead = self._ask(_request(handle.number, handle.page.end))
         self._inodes.learn((entry.inode for entry in entries.entries), asked)
         self._learn_names(handle.number, entries, asked)
 
     def _asked(self, handle: DirectoryHandle, position: int) -> tuple[Asked, Call]:
-        """What was asked ahead, if that is what is wanted now."""
+        """Return the prefetch call if it is for this position; otherwise send a new request."""
         ahead, handle.ahead = handle.ahead, None
         wanted = _request(handle.number, position)
         return ahead if ahead is not None and ahead[1].request == wanted else self._ask(wanted)
@@ -168,13 +171,13 @@ class Directories:
         return self._inodes.asking(), self._client.ask(request)
 
     def _learn_names(self, number: InodeNumber, entries: Entries, asked: Asked) -> None:
-        """So that names which are not there need not be asked for; a directory that is too large would shed others."""
+        """Cache a page's names for negative lookups, unless the directory is so large that it would evict others."""
         directory = self._inodes.cache.get(number)
         if directory is not None and directory.size <= LEARNT_MAX and self._coherence.may_keep(number, asked.changes):
             self._names.learn(number, ((entry.name, entry.inode.number) for entry in entries.entries), asked.changes)
 
     async def _dots(self, number: InodeNumber) -> list[tuple[bytes, Inode, int]]:
-        """The kernel counts no lookup for these."""
+        """Return the "." and ".." entries, for which the kernel counts no lookup."""
         inode = await self._inodes.get(number)
         parent = await self._inodes.get(inode.parent or ROOT)
         return [(b".", inode, DOT_COOKIE), (b"..", parent, DOT_DOT_COOKIE)]

@@ -1,12 +1,13 @@
-"""Keep what was read from the daemon on a disk, and answer reads with it (dwfs.cache.disk_index, ADR 30).
+"""Read cache on a local disk for data fetched from the daemon (dwfs.cache.disk_index, ADR 30).
 
-Rules: the cache is one file without a name, so nobody else meets it, and it ends with this process. The disk is touched
-only in threads. Whatever it does wrong is a miss: bytes count only with the checksum that memory has of them, and a
-read waits READ_S_MAX for it, after which it is left alone for REST_S. Nobody waits for a write.
+The cache is a single unnamed file, so it is private and disappears with the process. All disk I/O runs in threads, and
+any disk failure is a cache miss. Data is used only if it matches the checksum held in memory. A read waits at most
+READ_S_MAX, after which the cache is bypassed for REST_S. No request waits for a cache write.
 
-A new connection empties it: a daemon that was restored from an older copy may give a revision for the second time.
+A new connection clears the cache, because a daemon restored from an older copy may reuse a revision.
 
-Bounds: WAITING_BYTES_MAX to be written, beyond which bytes are not kept; _READERS_MAX threads, also if they hang.
+At most WAITING_BYTES_MAX are queued for writing; further data is not cached. At most _READERS_MAX reader threads exist,
+including hung ones.
 """
 
 import logging
@@ -33,7 +34,7 @@ REST_S: Final = 10.0
 WAITING_BYTES_MAX: Final = 16 * MIB
 _OPEN_S_MAX: Final = 5.0
 _READERS_MAX: Final = 4
-_WARNING_S: Final = 600.0  # between two in the log
+_WARNING_S: Final = 600.0  # minimum interval between logged warnings
 _PRIVATE: Final = 0o700
 
 _Unwritten: TypeAlias = tuple[Piece, memoryview]
@@ -42,30 +43,35 @@ log = logging.getLogger(__name__)
 
 
 class DiskCache:
-    """Until run() has opened its file, it has nothing and keeps nothing."""
+    """The disk cache of one mount. It is inactive until `run` has opened its file."""
 
     def __init__(self, client: Client, index: DiskIndex) -> None:
         self._client = client
         self._index = index
-        self._descriptor: int | None = None  # never closed: a thread that hangs may have it still
-        self._connection = 0  # over which the revisions in the index were told
+        self._descriptor: int | None = None  # never closed: a hung thread may still be using it
+        self._connection = 0  # the connection to which the indexed revisions belong
         self._readers = trio.CapacityLimiter(_READERS_MAX)
         self._waiting: deque[_Unwritten] = deque()
-        self._waiting_bytes = 0  # with those that are being written
+        self._waiting_bytes = 0  # including pieces being written
         self._wake = trio.Event()
         self._rests_until = -math.inf
         self._warned = -math.inf
 
     async def run(self, folder: Path, task_status: trio.TaskStatus[tuple[str, ...]] = trio.TASK_STATUS_IGNORED) -> None:
-        """Write what is kept, until cancelled; started() with what is wrong, if the folder cannot be used."""
-        reason = f"no answer within {_OPEN_S_MAX:.0f} s"
+        """Open the cache file and write queued data until cancelled.
+
+        `task_status.started` receives a warning if the directory cannot be used.
+        """
+        reason = f"timed out after {_OPEN_S_MAX:.0f} s"
         try:
             with trio.move_on_after(_OPEN_S_MAX):
                 self._descriptor = await trio.to_thread.run_sync(_open, folder, abandon_on_cancel=True)
         except OSError as error:
             reason = str(error.strerror)
         if self._descriptor is None:
-            problem = f"there is no disk cache, for {folder} cannot be used: {reason}; mend that, and mount anew"
+            problem = (
+                f"the disk cache is disabled because {folder} cannot be used: {reason}; fix the cause and mount again"
+            )
             log.warning("%s", problem)
             task_status.started((problem,))
             return
@@ -76,11 +82,14 @@ class DiskCache:
             await self._write_waiting(self._descriptor)
 
     def has(self, inode: Inode) -> bool:
-        """Whether all of a file is likely to be found."""
+        """Return whether the whole file appears to be cached."""
         return self._is_usable() and self._index.find(inode, 0, inode.size) is not None
 
     async def read(self, inode: Inode, offset: int, length: int, fetch: Callable[[], Awaitable[Buffer]]) -> Buffer:
-        """Bytes within a file that is so now: from the disk, or else by `fetch`, whose failures alone are raised."""
+        """Read a range of a file at this revision from the cache, or else with `fetch`.
+
+        Only errors from `fetch` are raised.
+        """
         if self._descriptor is None:
             return await fetch()
         connection = self._client.connections
@@ -114,11 +123,11 @@ class DiskCache:
             except OSError as error:
                 self._rest(f"could not be read: {error.strerror}")
                 data = None
-            if data is None:  # damaged, or written over while it was read
+            if data is None:  # corrupt, or overwritten during the read
                 for piece in pieces:
                     self._index.drop(piece)
             return None if data is None else memoryview(data)[offset - pieces[0].start :][:length]
-        self._rest(f"did not answer within {READ_S_MAX} s")
+        self._rest(f"did not respond within {READ_S_MAX} s")
         return None
 
     def _keep(self, inode: Inode, offset: int, data: memoryview) -> None:
@@ -130,7 +139,7 @@ class DiskCache:
             self._wake.set()
 
     async def _write_waiting(self, descriptor: int) -> None:
-        """One thread at a time: so a write that is late never lands on a later one."""
+        """Write the queued pieces. Only one thread writes, so a delayed write never overwrites a later one."""
         batch, self._waiting = self._waiting, deque()
         try:
             checksums = await trio.to_thread.run_sync(_write, descriptor, batch, abandon_on_cancel=True)
@@ -150,7 +159,9 @@ class DiskCache:
     def _warn(self, what: str) -> None:
         if trio.current_time() >= self._warned + _WARNING_S:
             self._warned = trio.current_time()
-            log.warning("the disk cache %s; the daemon is asked instead. Look at the disk of --cache-dir", what)
+            log.warning(
+                "the disk cache %s; reading from the daemon instead. Check the disk that holds --cache-dir", what
+            )
 
 
 def _weight(piece: Piece) -> int:
@@ -158,14 +169,14 @@ def _weight(piece: Piece) -> int:
 
 
 def _open(folder: Path) -> int:
-    """Its parents are not made: they may be where the disk should have been mounted."""
+    """Create the cache file. Parent directories are not created: they may belong to an unmounted disk."""
     folder.mkdir(_PRIVATE, exist_ok=True)
-    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:  # of mode 0600
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:  # mode 0600
         return os.dup(file.fileno())
 
 
 def _read(descriptor: int, pieces: Sequence[Piece]) -> bytes | None:
-    """From the start of the first to the end of the last; None: one is not as it was written."""
+    """Read and join the pieces; return None on a checksum mismatch."""
     parts, end = [], pieces[0].start
     for piece in pieces:
         data = os.pread(descriptor, piece.length, piece.at)
@@ -177,7 +188,7 @@ def _read(descriptor: int, pieces: Sequence[Piece]) -> bytes | None:
 
 
 def _write(descriptor: int, batch: Sequence[_Unwritten]) -> list[int]:
-    """Returns their checksums. One that is written short will not match its own."""
+    """Write the pieces and return their checksums. A short write later fails its checksum."""
     for piece, data in batch:
         os.pwrite(descriptor, data, piece.at)
     return [xxhash.xxh3_128_intdigest(data) for _, data in batch]

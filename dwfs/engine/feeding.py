@@ -1,10 +1,12 @@
-"""Feed the kernel's page cache with files that are read at random (dwfs.cache.readaround).
+"""Filling of the kernel's page cache with randomly read files (dwfs.cache.readaround).
 
-Rules: the kernel is given only bytes that nobody can have changed since they were read: the volume is ours
-alone, no descriptor of the file is open for writing, nothing of it is dirty, and its inode is of the revision
-that was read. Who is about to change a file calls settle() or stop() first: they return when no feeding of it
-is under way, and none begins while it is open for writing, or until it has another revision. The kernel may
-wait for a page that a read in progress holds, so it is told from a thread.
+The kernel receives only data that cannot have changed since it was read: the mount has exclusive access, the file is
+neither open for writing nor dirty, and its inode still has the revision that was read.
+
+Before changing a file, the caller calls `Feeder.settle` or `Feeder.stop`. Both return once no fill of the file is in
+progress. No new fill starts while the file is open for writing (`settle`) or until it has a new revision (`stop`).
+
+The kernel may block on a page held by a read in progress, so pages are pushed from a thread.
 """
 
 import os
@@ -25,11 +27,9 @@ from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.inodes import Inodes
 from dwfs.handles import Handles
 
-_WAITING_MAX: Final = 8  # files; more are read as before
-_MEMORY_SHARE: Final = 8  # of the machine's memory a file may take at most the eighth part
-_STOPPED_MAX: Final = (
-    4096  # files remembered as stopped, the oldest forgotten: the kernel has far fewer changes in hand
-)
+_WAITING_MAX: Final = 8  # queued files; further files are not prefetched
+_MEMORY_SHARE: Final = 8  # a file may use at most 1/8 of physical memory
+_STOPPED_MAX: Final = 4096  # stopped files tracked, oldest evicted; the kernel has far fewer changes in progress
 
 FeedPages = Callable[[InodeNumber, int, bytes | memoryview], Awaitable[None]]
 
@@ -39,9 +39,9 @@ def _file_bytes_max() -> int:
 
 
 class Feeder:
-    """One task, one window at a time."""
+    """The task that fills the page cache, one window at a time."""
 
-    def __init__(  # noqa: PLR0913  the engine's parts meet here
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         client: Client,
@@ -62,20 +62,20 @@ class Feeder:
         self._around = ReadAround(_file_bytes_max())
         self._stopped: dict[InodeNumber, LogIndex] = {}
         self._send, self._receive = trio.open_memory_channel[Inode](_WAITING_MAX)
-        self._feeding: InodeNumber | None = None  # the kernel is being told of this one
-        self._told = trio.Event()  # replaced after each time
+        self._feeding: InodeNumber | None = None  # the file being pushed to the kernel
+        self._told = trio.Event()  # replaced after each push
         self.fed_bytes = 0
 
     async def run(self) -> None:
-        """Feed what missed() asks for, until cancelled."""
+        """Fill the page cache with the files queued by `missed`, until cancelled."""
         async for inode in self._receive:
             try:
                 await self._feed(inode)
             except DwError:
-                continue  # whoever reads it hears of it
+                continue  # a real read of the file will report the error
 
     def missed(self, inode: Inode) -> None:
-        """A small read of a file found nothing cached."""
+        """Record a small read miss, and queue the file if it is worth prefetching."""
         if self._around.missed(inode.number, inode.changed, inode.size) and self._may_feed(inode):
             try:
                 self._send.send_nowait(inode)
@@ -83,7 +83,7 @@ class Feeder:
                 return
 
     async def stop(self, inode: Inode) -> None:
-        """The file is about to be cut: return when the kernel is told nothing of this revision any more."""
+        """Stop filling this revision of a file before a truncate, and wait for a push in progress."""
         self._stopped.pop(inode.number, None)
         self._stopped[inode.number] = inode.changed
         if len(self._stopped) > _STOPPED_MAX:
@@ -91,12 +91,12 @@ class Feeder:
         await self.settle(inode.number)
 
     async def settle(self, number: InodeNumber) -> None:
-        """The file is open for writing from now on: return when the kernel is told nothing of it any more."""
+        """Wait for a push in progress of a file that has just been opened for writing."""
         while self._feeding == number:
             await self._told.wait()
 
     async def idle(self) -> None:
-        """Return when the kernel is not being told of anything."""
+        """Wait until no push is in progress."""
         while self._feeding is not None:
             await self._told.wait()
 

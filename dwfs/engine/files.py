@@ -1,8 +1,8 @@
-"""Open files: reading, writing, and when bytes must be on their way.
+"""Operations on open files: reads, writes, and the points at which data must be flushed.
 
-A read is what the daemon has, under what is in flight, under what is dirty. A write only fills memory,
-unless the file or the mount is synchronous. Closing sends nothing while the volume is ours alone, or the file by
-a lease.
+A read returns the daemon's data, overlaid by in-flight data, overlaid by queued data. A write only buffers in memory,
+unless the file or the mount is synchronous. Close flushes nothing while the mount has exclusive access or a write lease
+on the file.
 """
 
 import errno
@@ -40,9 +40,9 @@ CAPABILITIES: Final = b"security.capability"
 
 
 class Files:
-    """What is done through file handles, and to the bytes of files."""
+    """Operations on file handles and file data."""
 
-    def __init__(  # noqa: PLR0913  the engine's parts meet here
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         client: Client,
@@ -80,7 +80,7 @@ class Files:
         opener: int = 0,
         is_member: Callable[[int], bool] = lambda _: True,
     ) -> int:
-        """Open a file; `is_member`: as for mode_to_set()."""
+        """Open a file and return its handle. See `mode_to_set` for `is_member`."""
         if flags & os.O_ACCMODE != os.O_RDONLY and self._inodes.was_read_only(number):
             await self._inodes.get_to_write(number)
         if flags & os.O_TRUNC:
@@ -93,7 +93,7 @@ class Files:
         return fh
 
     def opened(self, number: InodeNumber, flags: int, opener: int = 0) -> int:
-        """Count a file that is open from now on."""
+        """Register an open file and return its handle."""
         self._references.opened(number)
         spell = self._coherence.spell
         fh = self._handles.open_file(number, flags, durable=self._options.sync, opener=opener, spell=spell)
@@ -104,11 +104,12 @@ class Files:
         return fh
 
     def keeps_cache(self, fh: int) -> bool:
-        """Whether the kernel may go on with the pages that it has of a file that was just opened."""
-        return self._handles.file(fh).keeps_pages and not self._strict_atime  # who reads those is not seen to read
+        """Return whether the kernel may keep its cached pages of a file that was just opened."""
+        # reads of cached pages would not update atime
+        return self._handles.file(fh).keeps_pages and not self._strict_atime
 
     async def read(self, fh: int, offset: int, size: int) -> bytes | bytearray | memoryview:
-        """Bytes of a file; fewer than asked for only at its end."""
+        """Read from a file. The result is short only at end of file."""
         handle = self._handles.file(fh)
         while True:
             file = self._dirty.get(handle.number)
@@ -121,15 +122,15 @@ class Files:
                 self._note_atime(inode)
             data = await self._read(fh, inode, offset, size)
             if file is None or landings == self._dirty.landings:
-                return data  # else bytes went from here to the daemon meanwhile: look again
+                return data  # otherwise a write completed during the read: retry
 
     async def write(self, fh: int, offset: int, data: bytes) -> int:
-        """Take bytes into memory, or further if the file is synchronous."""
+        """Buffer a write, and flush it if the file is synchronous or the volume is nearly full."""
         handle = self._handles.file(fh)
         self._hint_error(handle)
         inode = await self._inodes.get_to_write(handle.number)
         spell = self._coherence.spell
-        is_known = 0 < handle.spell == spell  # to the kernel: how long the file is
+        is_known = 0 < handle.spell == spell  # whether the kernel knows the current file size
         if handle.append and not is_known:
             offset = (await self.shown(inode)).size
         if offset + len(data) > FILE_BYTES_MAX:
@@ -157,54 +158,54 @@ class Files:
             await self._sync(handle)
         elif self._flusher.is_tight():
             await self._flusher.flush_file(handle.number, durable=False)
-            self._hint_error(handle)  # what was written before may be lost with it: fsync tells it, too
+            self._hint_error(handle)  # earlier writes may be lost too, so fsync also reports the error
         return len(data)
 
     async def flush(self, fh: int) -> None:
-        """A descriptor is closed: others must see its bytes; ours alone, or under a write lease, they may wait."""
+        """Flush on close so that other mounts see the data, unless the file is exclusive or write-leased."""
         handle = self._handles.file(fh)
         if not (self._coherence.exclusive or self._is_leased(handle.number)):
             await self._flusher.flush_file(handle.number, durable=False, early=True)
         self._hint_error(handle)
 
     async def fsync(self, fh: int) -> None:
-        """Return once the file, its metadata and its name would survive a power cut."""
+        """Return once the file's data, metadata and directory entry are durable."""
         await self._sync(self._handles.file(fh))
 
     def release(self, fh: int) -> None:
-        """The last descriptor of a handle is gone."""
+        """Release a handle whose last descriptor was closed."""
         handle = self._handles.close_file(fh)
         self._reading.closed(fh)
         self._orphans.closed(handle.number)
 
     async def shown(self, inode: Inode) -> Inode:
-        """An inode that is current, as applications see it. Raises Fault: the daemon cannot say."""
+        """Return a current inode as applications should see it. Raises Fault if the daemon is unavailable."""
         if self._inodes.is_in_doubt(inode.number):
             await self._flusher.wait_for_flights(inode.number)
-            with suppress(NamespaceRefusal):  # it has gone since it was asked for, which is no reason to end a listing
+            with suppress(NamespaceRefusal):  # a concurrent deletion must not fail a listing
                 inode = await self._inodes.get(inode.number)
         return self._inodes.shown(inode)
 
     async def mode_without_privileges(self, number: InodeNumber) -> int | None:
-        """What a file's mode is to be without setuid and setgid; None: it has none of them."""
+        """Return a file's mode with setuid and setgid cleared, or None if there is nothing to clear."""
         mode = (await self._inodes.get(number)).mode
         return (
             None if stat.S_ISDIR(mode) or without_privileges(mode) == mode else stat.S_IMODE(without_privileges(mode))
         )
 
     async def mode_to_set(self, number: InodeNumber, mode: int | None, is_member: Callable[[int], bool]) -> int | None:
-        """The mode with which somebody changes a file's bytes or owner, or says `mode`; None: none is set.
+        """Return the mode to set for a truncate, chown or chmod to `mode`; None leaves it unchanged.
 
-        `is_member`: whether he belongs to a group. A stranger to the file's takes setgid, as on a local disk; where the
-        group may not execute neither the kernel nor the daemon does it.
+        `is_member` tests whether the caller belongs to a group. As on a local file system, a caller outside the file's
+        group clears setgid. Neither the kernel nor the daemon does this if the group has no execute permission.
         """
         return _mode_to_set(await self._inodes.get(number), mode, is_member)
 
     async def prepare_truncate(self, number: InodeNumber, size: int) -> None:
-        """Before a size is set: what is dirty beyond is void, and nothing may land behind our back.
+        """Prepare for a truncate: discard dirty data beyond `size` and wait for in-flight writes.
 
-        Beside others it is sent first, unless no byte is stored or stays: it may have been closed, and until the daemon
-        has cut the file a reader would see what was there before it.
+        On a shared volume, dirty data is flushed first, unless nothing is stored and nothing will remain. The file may
+        have been closed already, and until the daemon truncates it, a reader would otherwise see the older content.
         """
         await self._prepare_truncate(await self._inodes.get_stored(number), size)
 
@@ -217,12 +218,12 @@ class Files:
         await self._flusher.wait_for_flights(number)
 
     async def prepare_times(self, number: InodeNumber, *, atime: bool, mtime: bool) -> None:
-        """Before times are set: late ones are void, and none may land after."""
+        """Prepare to set timestamps: discard pending ones and wait for in-flight writes that could carry them."""
         self._dirty.settle_times(number, atime=atime, mtime=mtime)
         await self._flusher.wait_for_flights(number)
 
     def _is_leased(self, number: InodeNumber) -> bool:
-        """Whether all that is dirty of a file is sent before anybody else may look at it."""
+        """Return whether a write lease ensures that the file is flushed before another mount can access it."""
         file = self._dirty.get(number)
         lease = None if file is None else self._coherence.leases.to_write(number)
         return file is not None and lease is not None and file.lease == lease.id
@@ -232,7 +233,7 @@ class Files:
     ) -> None:
         inode = await self._inodes.get_stored(number)
         await self._prepare_truncate(inode, 0)
-        if not inode.size:  # bytes may have landed meanwhile
+        if not inode.size:  # a write may have completed in the meantime
             inode = await self._inodes.get(number)
         if inode.size or inode.mode & _PRIVILEGES:
             await self.prepare_times(number, atime=False, mtime=True)
@@ -247,11 +248,11 @@ class Files:
     async def _read(self, fh: int, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
         file = self._dirty.get(inode.number)
         if file is not None and not file.bytes:
-            file = None  # only its times are late
+            file = None  # only timestamps are pending
         end = min(offset + size, inode.size if file is None else max(inode.size, file.end))
         if end <= offset:
             return b""
-        stored = min(end, inode.size) if inode.allocated else 0  # with nothing allocated, all of it is a hole
+        stored = min(end, inode.size) if inode.allocated else 0  # a file with nothing allocated is one hole
         if file is None:
             return await self._reading.read(fh, inode, offset, end - offset) if stored else bytes(end - offset)
         target = bytearray(end - offset)
@@ -268,15 +269,15 @@ class Files:
             self._flusher.written()
 
     async def _drop_privileges(self, inode: Inode) -> None:
-        """Who writes to a program may not have been meant to run with its rights."""
+        """Clear setuid and setgid on write, so that the writer cannot gain the program's privileges."""
         mode = without_privileges(inode.mode)
         await self._inodes.change(SetAttributes(inode.number, mode=stat.S_IMODE(mode)))
         await drop_attributes((inode.number,))
 
     async def _drop_capabilities(self, number: InodeNumber) -> None:
-        """The kernel looks for them at its first write, and another mount may have given the file some since."""
+        """Remove file capabilities: the kernel checks only on the first write, and another mount may add some."""
         try:
-            await self._client.call(GetXattr(number, CAPABILITIES))  # which needs no command in the log
+            await self._client.call(GetXattr(number, CAPABILITIES))  # a read, so it needs no log entry
             await self._inodes.change(RemoveXattr(number, CAPABILITIES))
         except NamespaceRefusal as refusal:
             if refusal.number != errno.ENODATA:
@@ -295,7 +296,7 @@ class Files:
     @staticmethod
     def _raise(handle: FileHandle, number: int) -> None:
         if number:
-            raise NamespaceRefusal(number, f"bytes of inode {handle.number} could not be stored")
+            raise NamespaceRefusal(number, f"data written to inode {handle.number} could not be stored")
 
 
 def _mode_to_set(inode: Inode, mode: int | None, is_member: Callable[[int], bool]) -> int | None:

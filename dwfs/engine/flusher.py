@@ -1,17 +1,18 @@
-"""Sends what is dirty: the one task that does it in the background, and those who wait for it.
+"""Write-back of dirty data: the background flush task and the operations that wait for it.
 
-Sent: as soon as a whole segment waits, when the oldest bytes are FLUSH_AGE_S old, and when somebody
-needs it (fsync, close on a shared volume without a lease, the end of a lease, umount, a full buffer). Whoever has to
-wait for a flight leaves it to a task here, so that it is not lost when he gives up; while the daemon is away it
-stays in the air, its bytes readable, and for a while when no brick takes anything. What the daemon refuses is dropped,
-and told to who has the file open. At level Eventual fsync and close wait only until the daemon says that the leader has
-logged a flight (ADR 32); it stays in the air all the same.
+Data is sent when a full segment is queued, when the oldest data is FLUSH_AGE_S old, or on demand: fsync, close on a
+shared volume without a lease, the end of a lease, unmount, or a full buffer.
 
-On a volume that is nearly full a write is sent before it returns (is_tight), so that who gets ENOSPC is who
-wrote too much: the room is an estimate, for metadata grows too.
+Each in-flight write runs in a task of the flusher, so it continues if its waiter gives up. It stays in flight and
+readable while the daemon is offline, and for a limited time while no brick accepts writes. Data that the daemon refuses
+is dropped, and the error is reported to the file's open handles. At level Eventual, fsync and close wait only for the
+early acknowledgment that the leader has logged the write (ADR 32); the write remains in flight.
 
-Bounds: BYTES_MAX dirty (writers wait, in order), FLIGHTS_MAX segments in the air (the next waits); those of a lease
-that somebody waits for are bound by BYTES_MAX alone.
+On a nearly full volume (`Flusher.is_tight`), each write is flushed before it returns, so that ENOSPC goes to the writer
+that caused it. Free space is only an estimate, because metadata grows too.
+
+Dirty data is limited to BYTES_MAX; writers then wait in FIFO order. At most FLIGHTS_MAX segments are in flight, except
+that writes under a lease that a caller is waiting for are limited only by BYTES_MAX.
 """
 
 import errno
@@ -50,11 +51,11 @@ from dwfs.patience import Patience
 from dwfs.slowness import ROOM
 from dwfs.tracing import TRACER
 
-FLUSH_AGE_S: Final = 1.0  # what was written longer ago is on its way
-_TICK_S: Final = 0.5  # between two looks
-_TIMES_AGE_S: Final = 10.0  # late access times alone may wait longer
-_TIGHT_BYTES: Final = 32 * MIB  # with less room than this beyond what is dirty, the estimate is not relied on
-_TRIES_MAX: Final = 3  # of a store that the daemon reports a fault for, unless that may pass
+FLUSH_AGE_S: Final = 1.0  # older data has been sent
+_TICK_S: Final = 0.5  # polling interval
+_TIMES_AGE_S: Final = 10.0  # pending access times alone may wait longer
+_TIGHT_BYTES: Final = 32 * MIB  # the estimate is not trusted with less free space than this beyond the dirty data
+_TRIES_MAX: Final = 3  # attempts at a store that fails with a fault, unless the fault is transient
 _TRY_PAUSE_S: Final = 1.0
 
 log = logging.getLogger(__name__)
@@ -62,14 +63,14 @@ log = logging.getLogger(__name__)
 
 @attrs.define(eq=False)
 class _Writer:
-    """Somebody who waits for room."""
+    """A writer waiting for buffer space."""
 
     length: int
     admitted: trio.Event = attrs.field(factory=trio.Event)
 
 
 class Flusher:
-    """Owner of the flights."""
+    """The owner of all in-flight writes."""
 
     def __init__(
         self, client: Client, dirty: Dirty, inodes: Inodes, handles: Handles, patience: Patience, options: MountOptions
@@ -84,17 +85,17 @@ class Flusher:
         self._landing = trio.Event()
         self._writers: deque[_Writer] = deque()
         self._nursery: trio.Nursery | None = None
-        self._armed = False  # run() wakes by itself
-        self._is_held_up = False  # something waits for a flight to land
+        self._armed = False  # run() has a timer pending
+        self._is_held_up = False  # queued data is waiting for an in-flight write to complete
         self._draining = 0
         self._times_sent = 0.0
-        self.blocks = BlockCache(options.cache_memory)  # what was read, and what was just stored
+        self.blocks = BlockCache(options.cache_memory)  # data recently read or stored
         self.on_disk = DiskIndex(options.cache_size)
         self.following = Following(inodes, self.blocks, self.on_disk)
-        self.available = 0  # bytes that the volume can still store
+        self.available = 0  # free space of the volume, in bytes
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Send what is due, until cancelled."""
+        """Send dirty data as it becomes due, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self._times_sent = trio.current_time()
@@ -107,28 +108,28 @@ class Flusher:
                 self._wake = trio.Event()
 
     def written(self) -> None:
-        """Something became dirty."""
+        """Notify the flusher of new dirty data or timestamps."""
         if not self._armed or self._dirty.waiting_bytes >= SEGMENT_BYTES_MAX:
             self._wake.set()
 
     def has_room(self, length: int) -> bool:
-        """Whether a write may go on at once."""
+        """Return whether a write of `length` bytes may proceed without waiting."""
         dirty = self._dirty
         return (
             not self._writers and dirty.weight + length <= BYTES_MAX and dirty.unstored_bytes + length <= self.available
         )
 
     def is_tight(self) -> bool:
-        """Whether the volume is so full that what is dirty may not fit."""
+        """Return whether the volume is so full that the dirty data may not fit."""
         return self.available - self._dirty.unstored_bytes < _TIGHT_BYTES
 
     async def make_room(self, length: int) -> None:
-        """Wait for one's turn to write.
+        """Wait, in FIFO order, until a write of `length` bytes fits in the buffer and the volume.
 
         Raises:
-            NoSpace: the volume cannot store it.
-            Unreachable: nothing moved within the bound.
-            Interrupted: the writer has a signal.
+            NoSpace: the volume is full.
+            Unreachable: no buffer space was freed before the timeout.
+            Interrupted: the writer has a pending signal.
         """
         if self._writers or self._dirty.weight + length > BYTES_MAX:
             await self._queue(length)
@@ -136,23 +137,23 @@ class Flusher:
             await self._ask_space(length)
 
     async def flush_file(self, number: InodeNumber, *, durable: bool, early: bool = False) -> None:
-        """Send what a file has now; with `durable`, it and everything before it survives a power cut.
+        """Flush a file's current dirty data. With `durable`, also make it and all earlier changes durable.
 
-        `early`: that it is logged will do, where the daemon says so. What the daemon refused is not raised here, but
-        told to the handles.
+        With `early`, an early acknowledgment from the daemon is sufficient. A refusal by the daemon is not raised here
+        but recorded on the file's handles.
 
         Raises:
-            Unreachable: the daemon did not take it within the bound; it stays dirty.
-            Interrupted: who waits has a signal; it stays dirty.
+            Unreachable: the flush timed out; the data stays dirty.
+            Interrupted: the requesting process has a pending signal; the data stays dirty.
         """
         file = self._dirty.hold(number)
         sent = False
         if file is not None:
-            TRACER.kept()  # its flights belong to the operation in hand
+            TRACER.kept()  # trace the writes as part of the current operation
             try:
                 sent = self._send_little(file, durable=durable)
                 if not (sent and file.idle):
-                    with self._patience.bounded(f"the bytes of inode {number} were not taken within the bound"):
+                    with self._patience.bounded(f"timed out flushing inode {number}"):
                         sent |= await self._send_file(file, durable=durable, early=early)
             finally:
                 self._dirty.let_go(file)
@@ -160,15 +161,15 @@ class Flusher:
             await self._client.call(Barrier())
 
     async def wait_for_flights(self, number: InodeNumber) -> None:
-        """Wait until nothing of a file that is in the air now is there any more. Raises Unreachable, Interrupted."""
+        """Wait for a file's current in-flight writes to complete. Raises Unreachable or Interrupted."""
         file = self._dirty.get(number)
         if file is None or not file.flights:
             return
-        with self._patience.bounded(f"the bytes of inode {number} were not taken within the bound"):
+        with self._patience.bounded(f"timed out flushing inode {number}"):
             await self._landed(list(file.flights))
 
     async def drain(self) -> None:
-        """Send everything, for as long as it takes."""
+        """Flush all dirty data, with no timeout."""
         self._draining += 1
         try:
             while len(self._dirty):
@@ -179,11 +180,11 @@ class Flusher:
             self._draining -= 1
 
     def lost_files(self) -> int:
-        """How many would lack bytes if the mount ended now, without any program having been told."""
+        """Return how many files would lose data, with no application notified, if the mount ended now."""
         return len(self._handles.unheard | {file.number for file in self._dirty if file.bytes})
 
     async def send_closed(self) -> None:
-        """Return when all that was written and closed before now is stored; who writes meanwhile is not waited for."""
+        """Wait until all data written and closed before this call is stored. Later writes are not awaited."""
         files = {file.number: file for file in self._dirty}
         self._draining += 1
         try:
@@ -199,9 +200,10 @@ class Flusher:
             self._draining -= 1
 
     async def send_leased(self, lease: LeaseId) -> None:
-        """Return when all that was written under a lease before now is stored, or given up.
+        """Wait until all data written under a lease before this call is stored or abandoned.
 
-        It takes no slot: those who have them may wait for a mount that waits for this.
+        This takes no slot, because the writes that hold the slots may be waiting for a mount that is waiting for this
+        lease.
         """
         files = [file for file in self._dirty if file.lease == lease]
         for file in files:
@@ -210,7 +212,7 @@ class Flusher:
             await self._landed([flight for file in files for flight in file.flights])
             for flight in self._dirty.plan_files(files):
                 await self._store(flight, durable=False)
-            for file in files:  # an fsync may have been at one meanwhile, and a late time may have to go again
+            for file in files:  # a concurrent fsync may have taken one, or a timestamp may need resending
                 if not file.idle:
                     await self._send_file(file, durable=False)
         finally:
@@ -247,7 +249,10 @@ class Flusher:
         return True
 
     def _send_little(self, file: DirtyFile, *, durable: bool) -> bool:
-        """Send a few bytes in the turn of who waits: mostly the answer comes in it as well. False: not so few."""
+        """Send a small write from the calling task; return False if the file does not qualify.
+
+        The reply usually arrives before the task has to yield.
+        """
         if file.flights or not 0 < file.waiting.bytes <= INLINE_BYTES_MAX:
             return False
         flight = self._dirty.plan_file(file)
@@ -262,7 +267,7 @@ class Flusher:
         return True
 
     async def _send_file(self, file: DirtyFile, *, durable: bool, early: bool = False) -> bool:
-        """Send what the file has; whether that made everything before it durable."""
+        """Send a file's dirty data; return whether that also made all earlier changes durable."""
         await self._landed(list(file.flights), early=early)
         fly = partial(self._fly, durable=durable)
         flights: list[Flight] = []
@@ -273,9 +278,9 @@ class Flusher:
                 self._start(fly, flight)
             elif not file.flights or (flights and not file.has_logged):
                 break
-            else:  # another fsync of this file, or an earlier one, has bytes in the air that these would overtake
+            else:  # these ranges would overtake in-flight data of a concurrent or earlier fsync
                 await self._landed(list(file.flights))
-        await self._landed(list(file.flights), early=early)  # who has waited beside us may have taken our bytes
+        await self._landed(list(file.flights), early=early)  # a concurrent caller may have sent this data
         return durable and bool(flights)
 
     async def _landed(self, flights: list[Flight], *, early: bool = False) -> None:
@@ -292,14 +297,14 @@ class Flusher:
             self._nursery.start_soon(fly, flight)
 
     async def _fly_in_slot(self, flight: Flight) -> None:
-        """The slot is taken already."""
+        """Store a batch and release the slot that the caller acquired for it."""
         try:
             await self._store(flight, durable=False)
         finally:
             self._slots.release()
 
     async def _fly(self, flight: Flight, *, durable: bool) -> None:
-        """Somebody waits for it. A small fsync needs no slot, nor what was written under a lease: see send_leased()."""
+        """Store a batch that a caller waits for. Small fsyncs and leased data take no slot (`send_leased`)."""
         if (durable and flight.bytes <= INLINE_BYTES_MAX) or flight.cargo[0].file.lease:
             await self._store(flight, durable=durable)
             return
@@ -307,7 +312,10 @@ class Flusher:
             await self._store(flight, durable=durable)
 
     async def _store(self, flight: Flight, *, durable: bool, begun: tuple[Call, Asked] | None = None) -> None:
-        """Send a flight until it lands, or is given up. `begun`: a call that has it already, and when it was made."""
+        """Store a batch, retrying until it completes or is abandoned.
+
+        `begun` is a call already sent for the batch, with the counters sampled at that time.
+        """
         files, payload = shipment(flight)
         began, logged = trio.current_time(), partial(self._logged, flight)
         for tries in count(1):
@@ -319,17 +327,17 @@ class Flusher:
                     (call, _), begun = begun, None
                     stored = await self._client.stored(call)
             except NoSpace:
-                self.available = 0  # until somebody asks
+                self.available = 0  # until free space is next queried
                 self._fail(flight, errno.ENOSPC)
                 return
             except DwError as error:
-                flight.logged = False  # that request has come to nothing
+                flight.logged = False  # the request failed, so its early acknowledgment no longer holds
                 if await self._ends_by(error, flight, durable=durable):
                     return
                 if is_to_be_asked_anew(error) and tries <= ANEW_MAX:
                     continue
                 if tries <= _TRIES_MAX:
-                    log.warning("a store of %d bytes failed (try %d): %s", flight.bytes, tries, error)
+                    log.warning("failed to store %d bytes (attempt %d): %s", flight.bytes, tries, error)
                 if tries >= _TRIES_MAX and trio.current_time() - began >= self._endurance(error):
                     self._fail(flight, errno.EIO)
                     return
@@ -339,19 +347,19 @@ class Flusher:
             return
 
     async def _ends_by(self, error: DwError, flight: Flight, *, durable: bool) -> bool:
-        """Whether a refusal is the end of a flight, which is then seen to."""
+        """Handle an error that must not be retried for this batch; return whether it was one."""
         if len(flight.cargo) > 1 and _is_for_some(flight, error):
             await self._store_each(flight, durable=durable)
         elif _is_fence(error):
             self._fail(flight, errno.EIO)
         elif not flight.bytes and isinstance(error, NamespaceRefusal) and error.number == errno.EROFS:
-            self._land(flight, ())  # its home is in another region, and it was only read here
+            self._land(flight, ())  # only an atime update, and the primary is another region
         else:
             return False
         return True
 
     async def _store_each(self, flight: Flight, *, durable: bool) -> None:
-        """One of its files was refused: the others are not lost for that, nor laid again and again."""
+        """Store each file of a refused batch separately, so that the others are neither lost nor rewritten forever."""
         for part in self._dirty.split(flight):
             await self._store(part, durable=durable)
         flight.landed = True
@@ -366,33 +374,34 @@ class Flusher:
         self.following.remember(flight, stored.inodes)
         kept = (cargo.file for cargo in flight.cargo if cargo.file.lease or self._inodes.is_kept(cargo.file.number))
         if any(self._inodes.cache.get(file.number) is None for file in kept):
-            self._inodes.forgotten += 1  # a page of a directory that was asked for before lacks what was closed
+            self._inodes.forgotten += 1  # a directory page requested earlier would miss the closed file's changes
         self._land(flight, stored.inodes)
 
     def _tell_vanished(self, flight: Flight, found: set[InodeNumber]) -> None:
-        """The log drops bytes of a file that it lacks. That can be an open one: a new home may never have had it.
+        """Report an error for open files that the daemon does not have, since the log drops their data.
 
-        If its making was declined, that is the cause to tell.
+        A new primary region may never have received the file. If its creation was refused, that error is reported
+        instead.
         """
         for number in (cargo.file.number for cargo in flight.cargo if len(cargo.ranges)):
             if number not in found and self._handles.is_open(number):
                 self._handles.failed(number, self._handles.torn.get(number, errno.ESTALE))
 
     def _endurance(self, error: DwError) -> float:
-        """For how long to try again: a daemon that has too much to do is like one that is away, and bricks come back.
+        """Return how long to retry: indefinitely if the daemon is overloaded, one timeout for a brick fault.
 
-        Whoever waits for the bytes has a bound of his own.
+        Callers waiting for the data have their own timeout.
         """
         reported = error.reported if isinstance(error, DaemonFault) else ""
         return {Overloaded.code: math.inf, BrickFault.code: self._patience.timeout}.get(reported, 0.0)
 
     def _fail(self, flight: Flight, number: int) -> None:
-        """Late times alone are no loss to tell anybody of, nor are bytes of a file that was removed meanwhile."""
+        """Abandon a batch and report the error, except for lost timestamps and files deleted in the meantime."""
         for cargo in flight.cargo:
             is_loss = len(cargo.ranges) and not cargo.file.is_gone
             if is_loss and not self._handles.failed(cargo.file.number, number):
                 log.error(
-                    "%d bytes of inode %d are lost, and nobody has it open to be told: %s",
+                    "lost %d bytes of inode %d, which has no open handle to report the error to: %s",
                     cargo.ranges.bytes,
                     cargo.file.number,
                     os.strerror(number),
@@ -411,7 +420,7 @@ class Flusher:
         landing.set()
 
     def _admit(self) -> None:
-        """Let writers go on, in the order in which they came."""
+        """Admit waiting writers in FIFO order."""
         room = BYTES_MAX - self._dirty.weight
         while self._writers and self._writers[0].length <= room:
             writer = self._writers.popleft()
@@ -423,7 +432,7 @@ class Flusher:
         self._writers.append(writer)
         self._wake.set()
         try:
-            with self._patience.bounded("the write buffer is full, and the daemon took nothing within the bound", ROOM):
+            with self._patience.bounded("timed out waiting for space in the write buffer", ROOM):
                 await writer.admitted.wait()
         finally:
             if not writer.admitted.is_set():
@@ -436,7 +445,7 @@ class Flusher:
 
 
 def _is_for_some(flight: Flight, error: DwError) -> bool:
-    """Whether a refusal may hold for some files only: a directory may have been set apart since the packing."""
+    """Return whether a refusal may apply to only some files: realms may have changed since batching."""
     is_of_a_realm = isinstance(error, NamespaceRefusal) and error.number in {errno.EROFS, errno.EAGAIN}
     return _is_fence(error) or (is_of_a_realm and bool(flight.bytes))
 

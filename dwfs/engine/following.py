@@ -1,4 +1,4 @@
-"""What is cached of a file's bytes follows a flight that has landed, so that it need not be read again."""
+"""Read cache updates after a completed write, so that the data need not be fetched again."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -13,17 +13,17 @@ from dwfs.engine.inodes import Inodes
 
 
 class Following:
-    """Of the blocks in memory, and of the disk cache."""
+    """Updater of the block cache and the disk cache index."""
 
     def __init__(self, inodes: Inodes, blocks: BlockCache, on_disk: DiskIndex) -> None:
         self._inodes = inodes
         self._blocks = blocks
         self._on_disk = on_disk
-        self._emptied: Counter[InodeNumber] = Counter()  # by how many opens now
+        self._emptied: Counter[InodeNumber] = Counter()  # number of O_TRUNC opens in progress
 
     @contextmanager
     def emptying(self, number: InodeNumber) -> Iterator[None]:
-        """A file is cut to nothing by opening it: the kernel lets others write to it meanwhile."""
+        """Mark a file as being truncated by open, during which the kernel allows concurrent writes."""
         self._emptied[number] += 1
         try:
             yield
@@ -33,10 +33,11 @@ class Following:
                 del self._emptied[number]
 
     def update(self, flight: Flight, inodes: Sequence[Inode]) -> None:
-        """Of files that nothing but this flight has changed since their blocks were read.
+        """Update the cached data of files that only this batch has changed since they were cached.
 
-        Another flight may be in the answer already, or a truncation whose own answer nobody has looked at yet. One by
-        truncate(2) waits for flights, but what is left of the file may take off behind it, and then the size tells.
+        The reply may already reflect another batch, or a truncate whose own reply has not been processed yet.
+        truncate(2) waits for in-flight writes, but the file's remaining data may be sent after it; the size check
+        detects that case.
         """
         stored = {inode.number: inode for inode in inodes}
         for cargo in flight.cargo:
@@ -45,11 +46,12 @@ class Following:
                 continue
             if after.size == max(before.size, cargo.ranges.end):
                 self._blocks.follow(before, after, cargo.ranges)
-            if not len(cargo.ranges) and self._inodes.known(after.number) is not None:  # else others may have written
+            # otherwise another mount may have written
+            if not len(cargo.ranges) and self._inodes.known(after.number) is not None:
                 self._on_disk.follow(before, after)
 
     def remember(self, flight: Flight, inodes: Sequence[Inode]) -> None:
-        """Keep small files that flew whole: what was just written is soon read, by cp, a compiler, a linker."""
+        """Cache small files that were written whole, since cp, compilers and linkers soon read them back."""
         stored = {inode.number: inode for inode in inodes if 0 < inode.size <= BLOCK_BYTES}
         for cargo in flight.cargo:
             inode = stored.get(cargo.file.number)

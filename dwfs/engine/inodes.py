@@ -1,8 +1,9 @@
-"""What an inode looks like now: as the daemon last told it, with what is still dirty here on top.
+"""The current view of inodes: the daemon's last version, overlaid with local dirty state.
 
-An answer may be old when it is looked at. A flight may have landed meanwhile: the daemon gave the answer before it
-took the bytes, and one read of the socket brought both; shown then, it would lack what is no longer dirty. Or
-all that was known was forgotten meanwhile, a newer answer with it. So who asks notes the moment before (asking()).
+A reply may be stale by the time it is processed. A write may have completed in between, if the daemon replied before
+storing the data and one socket read delivered both replies; the inode would then lack data that is no longer dirty. The
+cache may also have been invalidated in between, discarding a newer reply. Callers therefore sample the counters with
+`Inodes.asking` before sending a request.
 """
 
 import errno
@@ -23,27 +24,27 @@ from dwfs.cache.inodes import AHEAD, Asked, InodeCache
 from dwfs.client import Client, NamespaceOperation
 from dwfs.metering import INODES
 
-_TOLD_MAX: Final = 128  # the oldest goes; the kernel asks who may open a file right before it opens it
+_TOLD_MAX: Final = 128  # the oldest is evicted; the kernel checks permissions right before an open
 
 
 class Inodes:
-    """The daemon's inodes, cached while the volume is ours alone, and under leases."""
+    """Access to the daemon's inodes, cached under exclusive access or a lease."""
 
     def __init__(self, client: Client, coherence: Coherence, dirty: Dirty) -> None:
         self._client = client
         self._coherence = coherence
         self._dirty = dirty
         self.cache = InodeCache()
-        self._told: dict[InodeNumber, Inode] = {}  # the last answers to get(), cached or not
-        self._read_only: set[InodeNumber] = set()  # those of them of which it said so
-        self.forgotten = 0  # how often all was forgotten: what was kept elsewhere since before is void as well
+        self._told: dict[InodeNumber, Inode] = {}  # recent results of get(), cacheable or not
+        self._read_only: set[InodeNumber] = set()  # those that the daemon reported as read-only
+        self.forgotten = 0  # count of full invalidations, which also invalidate older state kept elsewhere
 
     async def get(self, number: InodeNumber) -> Inode:
-        """An inode as it is stored.
+        """Return an inode as stored, without local dirty state.
 
         Raises:
-            NamespaceRefusal: ESTALE, it is gone.
-            Fault: the daemon cannot say.
+            NamespaceRefusal: ESTALE, the inode no longer exists.
+            Fault: the daemon is unavailable or failed.
         """
         inode = self.known(number)
         if inode is not None:
@@ -57,7 +58,7 @@ class Inodes:
             found = expect(await self._client.call(GetInode(number)), Found)
             answer, read_only = found.inode, found.read_only
             if answer is None:
-                raise NamespaceRefusal(errno.ESTALE, f"inode {number} is gone")
+                raise NamespaceRefusal(errno.ESTALE, f"inode {number} no longer exists")
             if had_some and asked.landings != self._dirty.landings:
                 continue
             self.learn((answer,), asked)
@@ -72,30 +73,30 @@ class Inodes:
         return inode
 
     async def get_to_write(self, number: InodeNumber) -> Inode:
-        """The same of a file that is to be written to. Raises NamespaceRefusal(EROFS), too: its home is elsewhere."""
+        """Return an inode for writing. Like `get`, but raises EROFS if its primary is another region."""
         inode = await self.get(number)
         if number in self._read_only and not self._coherence.exclusive:
             raise NamespaceRefusal(errno.EROFS)
         return inode
 
     def was_read_only(self, number: InodeNumber) -> bool:
-        """A guess, as last_told() is."""
+        """Return whether the daemon recently reported an inode as read-only. This is only a hint."""
         return number in self._read_only
 
     def last_told(self, number: InodeNumber) -> Inode | None:
-        """An inode as it was at some time: good for a guess, and never for an answer."""
+        """Return a possibly stale version of an inode, for use as a hint and never in a reply."""
         return self.cache.get(number) or self._told.get(number)
 
     def is_kept(self, number: InodeNumber) -> bool:
-        """Whether what the daemon tells of an inode may be cached."""
+        """Return whether an inode may be cached."""
         return self._coherence.exclusive or self._coherence.leases.covers(number)
 
     def known(self, number: InodeNumber) -> Inode | None:
-        """An inode as it is stored, if nobody has to be asked."""
+        """Return an inode as stored if the cache can be trusted for it; otherwise return None."""
         return self.cache.get(number) if self._coherence.trusts(number) else None
 
     async def change(self, operation: NamespaceOperation) -> Done:
-        """Have the daemon make a change, and learn what it has come to. Raises as Client.call()."""
+        """Apply a mutation synchronously and cache the result. Raises the same as `Client.call`."""
         asked, leases = self.asking(), self._coherence.leases
         leases.changes_asked += 1
         try:
@@ -106,46 +107,47 @@ class Inodes:
         return done
 
     async def get_stored(self, number: InodeNumber) -> Inode:
-        """An inode in a revision that the daemon has given it: not one that is foreseen. Raises as get()."""
+        """Return an inode at a revision assigned by the daemon, not a speculative one. Raises as `get` does."""
         while (inode := await self.get(number)).changed >= AHEAD:
             self.cache.drop(number)
         return inode
 
     def asking(self) -> Asked:
-        """The moment, to be noted before the daemon is asked for anything that tells of inodes."""
+        """Sample the staleness counters. Call this before any request whose reply contains inodes."""
         return Asked(self._dirty.landings, self.forgotten, self.cache.changes)
 
     async def current(self, answer: Inode, asked: Asked) -> Inode:
-        """An inode that an answer brought, asked for anew if flights have landed since. Raises as get()."""
+        """Return the inode from a reply, refetching it if a write has completed since. Raises as `get` does."""
         self.learn((answer,), asked)
         if asked.landings == self._dirty.landings or not answer.is_regular:
             return self.cache.newest(answer)
         return await self.get(answer.number)
 
     def is_in_doubt(self, number: InodeNumber) -> bool:
-        """Whether bytes of a file fly under a lease that is not trusted now: nothing is to be shown until they land.
+        """Return whether a file has in-flight writes under a lease that is no longer trusted.
 
-        They may have been stored long ago, with only the answer late, and another mount may have covered or cut them.
+        The file must not be shown until they complete. They may have been stored long ago with only the reply delayed,
+        and another mount may have overwritten or truncated the data since.
         """
         file = self._dirty.get(number)
         return file is not None and bool(file.lease and file.flights) and not self._coherence.trusts(number)
 
     def learn(self, inodes: Iterable[Inode], asked: Asked) -> None:
-        """The daemon has told us of inodes."""
+        """Cache inodes from a reply, where they are cacheable and not stale."""
         coherence = self._coherence
         for inode in inodes:
             if not (coherence.exclusive or coherence.leases.seen(inode)):
                 continue
             is_late = asked.forgotten != self.forgotten or not coherence.may_keep(inode.number, asked.changes)
             if is_late and self.cache.get(inode.number) is None:
-                continue  # what is known of an inode has been asked for since: the newer counts
+                continue  # a cached version comes from a later request, and put() keeps the newer
             if not self.cache.is_older(inode.number, asked.changes):
                 self.cache.put(inode)
 
     def learn_changed(self, inodes: Iterable[Inode], asked: Asked) -> None:
-        """The daemon has changed inodes, and tells of it.
+        """Cache the inodes from the reply to a mutation.
 
-        One that was changed here since, without this, is asked for when it is wanted.
+        An inode with a later speculative change, which lacks this mutation, is dropped and refetched on demand.
         """
         inodes = tuple(inodes)
         for inode in inodes:
@@ -155,24 +157,24 @@ class Inodes:
         self.learn(inodes, asked)
 
     def confirm(self, inodes: Iterable[Inode], change: int) -> None:
-        """The daemon has made a change that was made here before."""
+        """Record that the daemon has applied a speculative change."""
         self.cache.confirm(inodes, change)
 
     def shown(self, inode: Inode) -> Inode:
-        """An inode with its unstored bytes and times."""
+        """Return an inode with its unstored size and timestamps applied."""
         file = self._dirty.get(inode.number)
         return inode if file is None else _overlaid(inode, file)
 
     def drop(self, number: InodeNumber) -> None:
-        """An inode is gone."""
+        """Remove an inode from the cache."""
         self.cache.drop(number)
 
     def forget_all(self) -> None:
-        """Nothing that is known may be relied on."""
+        """Invalidate all cached inodes."""
         self.cache.clear()
         self._told.clear()
         self._read_only.clear()
-        self.cache.changes += 1  # answers to what was asked before are told from later ones
+        self.cache.changes += 1  # distinguishes replies to earlier requests from later ones
         self.forgotten += 1
 
 
@@ -180,7 +182,7 @@ def _overlaid(inode: Inode, file: DirtyFile) -> Inode:
     if file.mtime is None and not file.bytes:  # as after every first read
         return inode if file.atime is None else replace(inode, atime=file.atime)
     size = max(inode.size, file.end)
-    mtime = inode.mtime if file.mtime is None else file.mtime  # as the daemon will have it, even if it goes back
+    mtime = inode.mtime if file.mtime is None else file.mtime  # as the daemon will store it, even if it moves backward
     return replace(
         inode,
         size=size,

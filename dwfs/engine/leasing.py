@@ -1,10 +1,10 @@
-"""Takes, renews and returns the leases of this mount (dwfs.cache.leases). No operation ever waits for this.
+"""Background acquisition, renewal and return of leases (dwfs.cache.leases). No operation waits for it.
 
-One question about them is under way at a time, and its answer is taken in where it arrives, in its order among the
-others: so a renewal speaks of all that are held, and nothing that came behind a grant is older than it.
+One acquisition or renewal is outstanding at a time, and its reply is processed on arrival, in order with other replies.
+A renewal therefore covers all held leases, and nothing received after a grant is older than the grant.
 
-A lease ends here at once. Then the kernel forgets its attributes, what was written under it is sent, and then the
-daemon is told, which takes that behind the changes of names that were made under it.
+A lease ends locally at once. The kernel's attributes are then invalidated and the data written under the lease is
+flushed. Finally the lease is returned to the daemon, which orders the return after the namespace changes made under it.
 """
 
 import logging
@@ -35,12 +35,12 @@ from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 from dwfs.kernel import drop_attributes
 
-_LOOK_S: Final = 1.0  # for leases that are not used
-_GATHER_S: Final = 0.01  # between two questions: wishes come in company
-_FAILED_S: Final = 0.5  # behind one that failed
-_REFUSED_S: Final = 2.0  # behind one that was refused: there are regions or older nodes, or a mount is awaited
-_SENDING_S: Final = 2.0  # so often the daemon hears that a lease is still being returned
-_LISTED_MAX: Final = 4096  # entries of a directory that is read whole when it is leased to be written
+_LOOK_S: Final = 1.0  # interval between checks for idle leases
+_GATHER_S: Final = 0.01  # pause between requests, so that wanted leases are batched
+_FAILED_S: Final = 0.5  # pause after a failed request
+_REFUSED_S: Final = 2.0  # pause after a refusal: there are regions or older nodes, or a mount is awaited
+_SENDING_S: Final = 2.0  # keepalive interval while a lease is being returned
+_LISTED_MAX: Final = 4096  # largest directory that is read in full when it is write-leased
 
 log = logging.getLogger(__name__)
 boot_clock: Final = partial(clock_gettime, CLOCK_BOOTTIME)
@@ -52,13 +52,13 @@ class _Ended:
 
     id: LeaseId
     writes: bool = False
-    shown: Sequence[InodeNumber] = ()  # whose attributes the kernel may have
+    shown: Sequence[InodeNumber] = ()  # inodes whose attributes the kernel may have cached
 
 
 class Leasing:
-    """One task that asks, and one for each return."""
+    """The lease manager: one task for requests, and one task per return."""
 
-    def __init__(  # noqa: PLR0913  the engine's parts meet here
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         client: Client,
@@ -79,17 +79,17 @@ class Leasing:
         self._foresight = foresight
         self._flusher = flusher
         self._directories = directories
-        self._grants = False  # the daemon knows of leases
+        self._grants = False  # whether the daemon supports leases
         self._refused_until = -math.inf
         self._is_taking = False
-        self._early: set[LeaseId] = set()  # recalled while a grant was on its way, which may be theirs
+        self._early: set[LeaseId] = set()  # recalled while a grant, possibly their own, was in transit
         self._returning: set[LeaseId] = set()
-        self._ended: list[_Ended] = []  # no task has them yet
+        self._ended: list[_Ended] = []  # not yet handed to a task
         self._to_ask, self._to_return = trio.Event(), trio.Event()
-        self._leases.wake = lambda: self._to_ask.set()  # noqa: PLW0108 - the event is another each time
+        self._leases.wake = lambda: self._to_ask.set()  # noqa: PLW0108  # the event is replaced after each use
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Request, renew and return leases until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_on)
             while True:
@@ -106,18 +106,18 @@ class Leasing:
                     nursery.start_soon(self._return, read[first : first + LEASE_IDS_MAX])
 
     def welcomed(self, *, grants: bool) -> None:
-        """A connection is up. Leases outlive the last one: the log has them."""
+        """Handle a new connection. Leases survive a reconnect, because they are recorded in the log."""
         self._grants = grants
         if self._coherence.exclusive or not grants:
             self.return_all()
 
     def return_all(self) -> None:
-        """None is needed any more."""
+        """Return all leases to the daemon."""
         for lease in self._leases.all():
             self._end(lease)
 
     def recalled(self, ids: Iterable[LeaseId]) -> None:
-        """Somebody waits for these."""
+        """Handle a recall of these leases."""
         for one in ids:
             lease = self._leases.find(one)
             if lease is not None:
@@ -132,7 +132,7 @@ class Leasing:
                 self._leases.owe(one)
                 self._have_returned(_Ended(one))
 
-    # Asking
+    # Requesting
 
     async def _ask_on(self) -> None:
         while True:
@@ -148,7 +148,7 @@ class Leasing:
             await trio.sleep(_GATHER_S)
 
     def _next_wish(self) -> TakeLease | None:
-        """Those that cannot be had now are dropped: what is needed is wished for again."""
+        """Return the next lease request. One that cannot be granted now is dropped, and recurs if needed."""
         leases, now = self._leases, self._leases.clock()
         emptied = leases.wishes.take_emptied()
         if emptied is not None:
@@ -198,13 +198,13 @@ class Leasing:
 
     def _hold(self, granted: Leased, asked_at: float, asked: Asked, *, writes: bool) -> None:
         cache = self._inodes.cache
-        cache.changes += 1  # what was asked before is told from what is asked from now on
+        cache.changes += 1  # distinguishes earlier requests from later ones
         lease = Lease(granted.id, writes, granted.numbers, cache.changes, asked_at, granted.first, granted.end)
         self._forget(self._leases.add(lease, asked_at))
         cache.put_all(inode for inode in granted.inodes if not cache.is_older(inode.number, asked.changes))
         if writes and len(granted.inodes) == 1 and granted.inodes[0].is_directory:
             self._directories.read_names(granted.inodes[0].number, _LISTED_MAX)
-        self._to_return.set()  # from now on there is something to look after
+        self._to_return.set()  # start checking for idle leases
 
     # Returning
 
@@ -212,7 +212,7 @@ class Leasing:
         numbers = self._leases.remove(lease)
         self._forget(numbers)
         if lease.writes:
-            self._inodes.forgotten += 1  # pages of directories may be older than what was done under it
+            self._inodes.forgotten += 1  # directory pages may predate changes made under the lease
         self._have_returned(_Ended(lease.id, lease.writes, self._leases.take_shown(numbers)))
 
     def _forget(self, numbers: list[InodeNumber]) -> None:
@@ -241,10 +241,14 @@ class Leasing:
             await _answer(partial(self._client.tell, ReturnLeases(()), 0), lambda _: None)
 
     async def _return(self, ended: Sequence[_Ended]) -> None:
-        """For as long as the daemon is away: one that is revoked meanwhile is never recalled again, and fences us."""
+        """Return leases, retrying while the daemon is offline.
+
+        A lease revoked in the meantime is never recalled again, and fences this mount until it is returned.
+        """
         await drop_attributes([number for one in ended for number in one.shown])
         ids = tuple(one.id for one in ended)
-        while await self._is_unanswered(ReturnLeases(ids)):  # noqa: ASYNC110 - nothing tells when it answers again
+        # there is no notification when the daemon recovers
+        while await self._is_unanswered(ReturnLeases(ids)):  # noqa: ASYNC110
             await trio.sleep(_FAILED_S)
         self._returning.difference_update(ids)
         self._leases.returned(ids)
@@ -259,7 +263,7 @@ class Leasing:
 
 
 async def _answer(ask: Callable[[Callable[[Call], None]], None], heard: Callable[[Call], None]) -> Call:
-    """Ask, and return with the call when it is over; `heard` has had it where it arrived."""
+    """Send a request and return the completed call. `heard` is called as soon as the reply arrives."""
     over, calls = trio.Event(), []
 
     def then(call: Call) -> None:

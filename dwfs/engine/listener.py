@@ -1,11 +1,11 @@
-"""Listens to the daemon: what a new connection brings, orphans that others made, and whether we may cache.
+"""Handling of daemon notifications: new connections, orphans made by other mounts, grants and recalls.
 
-A recall: nothing is cached from the moment it arrives; everything dirty is sent; the kernel's copies run
-out; the pages of open files are dropped, from a thread, because dropping may wait for a handler; then
-the daemon hears that we are done.
+On a recall, the mount stops caching immediately, flushes dirty data and waits for the kernel's cached entries to
+expire. It then drops the pages of open files, from a thread because that may block on a handler, and acknowledges the
+recall.
 
-A grant counts a moment after it came: an operation that was answered before must not give the kernel, to keep, what
-another mount has changed since.
+A grant takes effect after a short delay. Otherwise an operation answered before the grant could let the kernel cache
+something that another mount has since changed.
 """
 
 import logging
@@ -30,8 +30,8 @@ from dwfs.engine.leasing import Leasing
 from dwfs.engine.orphans import Orphans
 from dwfs.tracing import KEPT
 
-_SETTLED_S: Final = 0.1  # from a grant until it counts
-_SENDING_MAX_S: Final = 14.0  # with the lifetime of the caches, within the time that the daemon gives a recall
+_SETTLED_S: Final = 0.1  # delay before a grant takes effect
+_SENDING_MAX_S: Final = 14.0  # together with the cache lifetime, fits within the daemon's recall timeout
 
 _Parts: TypeAlias = tuple[Client, Orphans, Flusher, Feeder, Ahead, Leasing]
 
@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 
 
 class Listener:
-    """The client's observer."""
+    """The engine's implementation of the client's `Observer`."""
 
     def __init__(
         self,
@@ -50,33 +50,33 @@ class Listener:
         self.coherence = coherence
         self.references = references
         self._drop_pages = drop_pages
-        self._tasks: deque[Callable[[], Awaitable[None]]] = deque()  # the daemon waits before it brings more than two
-        self._told = trio.Event()  # there is one
-        self._granted: Granted | None = None  # and not recalled since
+        self._tasks: deque[Callable[[], Awaitable[None]]] = deque()  # the daemon sends at most two before waiting
+        self._told = trio.Event()  # set when a task is queued
+        self._granted: Granted | None = None  # the latest grant, unless recalled since
         self._connections = 0
         self._parts: _Parts | None = None
 
     def introduce(
         self, client: Client, orphans: Orphans, flusher: Flusher, feeder: Feeder, ahead: Ahead, leasing: Leasing
     ) -> None:
-        """Meet the parts that need the client, which needs its observer first."""
+        """Attach the components that depend on the client, which itself needs this observer first."""
         self._parts = client, orphans, flusher, feeder, ahead, leasing
 
     async def run(self) -> None:
-        """Do what the daemon has told, in its order, until cancelled."""
+        """Process the daemon's notifications in order, until cancelled."""
         while True:
             await self._told.wait()
             self._told = trio.Event()
             while self._tasks:
                 await self._tasks.popleft()()
-                KEPT.set(None)  # no operation: stores that the next one starts are traced as their own
+                KEPT.set(None)  # not an operation: stores started by the next task are traced separately
 
     def holding(self) -> tuple[InodeNumber, ...]:
-        """The orphans to name in Hello."""
+        """Return the orphans to list in `Hello`."""
         return self.references.holding()
 
     def welcomed(self, welcome: Welcome) -> None:
-        """A connection is up; while there was none, others may have changed anything."""
+        """Handle a new connection. Other mounts may have changed anything while disconnected."""
         _, orphans, flusher, _, ahead, leasing = self._known_parts()
         flusher.available = welcome.available
         ahead.welcomed(lends=welcome.lends, seed=welcome.seed)
@@ -90,7 +90,7 @@ class Listener:
         orphans.add(welcome.orphans)
 
     def pushed(self, push: News) -> None:
-        """The daemon says something unasked."""
+        """Handle a notification from the daemon."""
         match push:
             case Orphaned(numbers=numbers):
                 self._known_parts()[1].add(numbers)
@@ -108,7 +108,7 @@ class Listener:
                 assert_never(push)
 
     def abandoned(self) -> None:
-        """A change may have happened that we were not told of."""
+        """Invalidate cached metadata, because an abandoned mutation may have been applied."""
         self._known_parts()[4].forget()
 
     def _do(self, task: Callable[[], Awaitable[None]]) -> None:
@@ -122,18 +122,18 @@ class Listener:
     async def _take_grant(self, granted: Granted) -> None:
         await trio.sleep(_SETTLED_S)
         if granted is self._granted:
-            self._known_parts()[4].forget()  # others may have changed anything until it was granted
+            self._known_parts()[4].forget()  # other mounts may have changed anything before the grant
             self.coherence.welcome(exclusive=True)
             self._known_parts()[5].return_all()
 
     async def _answer_recall(self, connection: int) -> None:
         await self._give_up_caches()
         if connection != self._connections:
-            return  # that one is gone: the daemon has not waited, and might take the answer for that to a later recall
+            return  # the connection is gone: the daemon did not wait, and might match this reply to a later recall
         try:
             await self._known_parts()[0].call(Recalled())
         except DwError as error:
-            log.warning("the daemon was not told that the recall is done: %s", error)
+            log.warning("could not acknowledge the cache recall to the daemon: %s", error)
 
     async def _give_up_caches(self) -> None:
         _, _, flusher, feeder, ahead, _ = self._known_parts()

@@ -1,4 +1,4 @@
-"""Names and attributes: what is asked of the daemon, and what is learnt from its answers."""
+"""Namespace and attribute operations: the requests they send and the cache updates that follow."""
 
 import errno
 import stat
@@ -48,9 +48,9 @@ _TRUSTED: Final = b"trusted."
 
 
 class Namespace:
-    """Everything that is done to names, attributes and extended attributes."""
+    """Operations on directory entries, attributes and extended attributes."""
 
-    def __init__(  # noqa: PLR0913  the engine's parts meet here
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         client: Client,
@@ -85,7 +85,7 @@ class Namespace:
         self._surveys = Surveys(client=client, coherence=coherence, inodes=inodes, filters=names.filters)
 
     async def lookup(self, parent: InodeNumber, name: bytes) -> Inode | None:
-        """The inode under a name, or None. What is found the kernel knows from now on."""
+        """Look up a name and return its inode, or None. A hit increments the kernel's lookup count."""
         inode = await self._find(parent, name)
         if inode is None:
             return None
@@ -94,28 +94,29 @@ class Namespace:
         return shown
 
     async def attributes(self, number: InodeNumber) -> Inode:
-        """An inode as applications see it."""
+        """Return an inode as applications see it."""
         return await self._files.shown(await self._inodes.get(number))
 
     def found_lifetime(self, number: InodeNumber) -> float:
-        """How long the kernel may keep the attributes of what a lookup has just found, by a lease.
+        """Return how long a lease lets the kernel cache the attributes of an inode just looked up.
 
-        Not those of an inode that is new to it: until it has looked at the answer, they could not be taken from it.
+        This is 0 for an inode that is new to the kernel, whose attributes cannot be invalidated until the kernel has
+        processed the reply.
         """
         return self._coherence.leases.lifetime(number) if self._references.was_known(number) else 0.0
 
     async def make(self, node: MakeNode) -> Inode:
-        """Create something under a free name."""
+        """Create a file, directory, symbolic link or special file under an unused name."""
         _check_name(node.name)
         made = (await self._mutate(node)).inodes[0]
         self._references.looked_up(made.number)
         return made
 
     async def make_to_open(self, node: MakeNode, *, exclusively: bool) -> Inode:
-        """Create a file for an open(2) whose kernel has just seen that there is none.
+        """Create a file for an open(2) after the kernel has found that it does not exist.
 
-        Another mount may have been quicker. Unless the caller insists on making it, the file that is there now is to be
-        opened, as far as its mode allows: with ESTALE the kernel looks once more, and checks that itself.
+        Another mount may have created it first. Unless `exclusively` is set, the existing file must then be opened,
+        subject to its permissions. ESTALE makes the kernel repeat the lookup and check them itself.
         """
         try:
             return await self.make(node)
@@ -125,7 +126,7 @@ class Namespace:
             raise NamespaceRefusal(errno.ESTALE) from None
 
     async def set_attributes(self, change: SetAttributes) -> Inode:
-        """chmod, chown, truncate and utimens."""
+        """Apply chmod, chown, truncate or utimens."""
         if change.size is not None:
             await self._files.prepare_truncate(change.number, change.size)
         if change.size is not None or change.mtime is not None or change.atime is not None:
@@ -138,7 +139,7 @@ class Namespace:
         return await self._files.shown(await self._inodes.current(changed, asked))
 
     async def unlink(self, parent: InodeNumber, name: bytes) -> None:
-        """Remove a name of anything but a directory."""
+        """Remove a directory entry that is not a directory."""
         _check_name(name)
         await self._mutate(Unlink(parent, name))
         self._removed(parent, name)
@@ -150,7 +151,7 @@ class Namespace:
         self._removed(parent, name)
 
     async def link(self, number: InodeNumber, parent: InodeNumber, name: bytes) -> Inode:
-        """Give a file another name: behind the bytes that were closed, for programs publish by that, too."""
+        """Create a hard link, after early-acknowledged writes complete, since programs publish files this way."""
         _check_name(name)
         if (file := self._dirty.get(number)) is not None and file.has_logged:
             await self._flusher.wait_for_flights(number)
@@ -160,9 +161,9 @@ class Namespace:
         return await self._files.shown(await self._inodes.current(linked, asked))
 
     async def rename(self, move: Rename | LeaveWhiteout) -> None:
-        """Move a name. The file's bytes go first, so that a crash leaves the old file there or the new one, whole.
+        """Rename an entry, flushing the file first so that a crash leaves the old or the new file intact.
 
-        Only a mount that is alone does not wait for them where the name is free, as a local disk does not.
+        As on a local file system, an exclusive mount skips the flush if the target name does not exist.
         """
         _check_name(move.name)
         _check_name(move.new_name)
@@ -177,20 +178,21 @@ class Namespace:
         self._directories.replaced(move.parent)
 
     async def target(self, number: InodeNumber) -> bytes:
-        """What a symbolic link says."""
+        """Return the target of a symbolic link."""
         return (await self._inodes.get(number)).target
 
     async def space(self) -> Space:
-        """Room and files of the volume."""
+        """Return the volume's space and file counts."""
         return expect(await self._client.call(VolumeSpace()), Space)
 
     async def xattr(self, number: InodeNumber, name: bytes) -> bytes:
-        """The value of an extended attribute."""
+        """Return the value of an extended attribute."""
         _check_xattr(name)
         if not (await self._inodes.get(number)).xattr_bytes:
             raise NamespaceRefusal(errno.ENODATA)
         known = self._foresight.known_xattr(number, name)
-        if known is not None and name != CAPABILITIES and self._coherence.trusts(number):  # a write takes those away
+        # a write removes capabilities
+        if known is not None and name != CAPABILITIES and self._coherence.trusts(number):
             return known
         asked = self._inodes.asking()
         value = expect(await self._client.call(GetXattr(number, name)), Value).value
@@ -199,7 +201,7 @@ class Namespace:
         return value
 
     async def xattrs(self, number: InodeNumber, *, privileged: bool) -> list[bytes]:
-        """The names of the extended attributes that the caller may know of."""
+        """Return the names of the extended attributes that the caller may see."""
         if not (await self._inodes.get(number)).xattr_bytes:
             return []
         names = expect(await self._client.call(ListXattrs(number)), Names).names
@@ -208,9 +210,9 @@ class Namespace:
     async def set_xattr(
         self, number: InodeNumber, name: bytes, value: bytes, *, is_member: Callable[[int], bool] = lambda _: True
     ) -> None:
-        """Set an extended attribute; `is_member`: whether who does it belongs to a group.
+        """Set an extended attribute. `is_member` tests whether the caller belongs to a group.
 
-        An access list is a mode by another name: setgid does not stay when a stranger to the group sets it.
+        Setting an access ACL is equivalent to chmod, so it clears setgid if the caller is not in the file's group.
         """
         _check_xattr(name)
         await self._mutate(SetXattr(number, name, value))
@@ -220,7 +222,7 @@ class Namespace:
                 await self._mutate(SetAttributes(number, mode=stat.S_IMODE(inode.mode) & ~stat.S_ISGID))
 
     async def remove_xattr(self, number: InodeNumber, name: bytes) -> None:
-        """Remove an extended attribute. An absent list of rights is as good as removed: so local disks say."""
+        """Remove an extended attribute. Removing an absent ACL succeeds, as on local file systems."""
         _check_xattr(name)
         try:
             await self._mutate(RemoveXattr(number, name))
@@ -268,14 +270,14 @@ class Namespace:
         return done
 
     def _note_names(self, operation: NamespaceOperation, number: InodeNumber, asked: int) -> None:
-        """The daemon has made a change; what was asked before is older."""
+        """Update the caches after a synchronous mutation, superseding replies to earlier requests."""
         self._inodes.cache.changes += 1
         change = self._inodes.cache.changes
         match operation:
             case MakeNode(parent=parent, name=name) | Link(parent=parent, name=name):
                 if self._coherence.may_keep(parent, asked) or not self._coherence.leases.covers(parent):
                     self._names.put(parent, name, number, change)
-                else:  # a lease came between: another may have removed it before that
+                else:  # a lease was granted in between, and another mount may have removed the name before that
                     self._names.drop(parent, name, change)
             case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
                 self._names.drop(parent, name, change)
@@ -290,18 +292,21 @@ class Namespace:
                 pass
 
     async def _behind_bytes(self, move: Rename | LeaveWhiteout) -> Rename | LeaveWhiteout:
-        """What may be asked for when the bytes are sent: a file that has lost some takes the place of no other."""
+        """Flush the files involved and return the rename to send. A file that lost data must not replace another."""
         loss = await self._send_bytes_of(move.parent, move.name)
         if isinstance(move, Rename) and move.exchange:
             loss = loss or await self._send_bytes_of(move.new_parent, move.new_name)
         if not (loss and move.replace):
             return move
         if await self._find(move.new_parent, move.new_name) is not None:
-            raise NamespaceRefusal(loss, f"bytes of {move.name!r} were lost: write it anew, or sync it to move it so")
-        return replace(move, replace=False)  # another mount may take the name meanwhile
+            raise NamespaceRefusal(
+                loss,
+                f"data written to {move.name!r} was lost; rewrite the file, or fsync it to allow the rename anyway",
+            )
+        return replace(move, replace=False)  # another mount may create the name in the meantime
 
     async def _send_bytes_of(self, parent: InodeNumber, name: bytes) -> int:
-        """Returns the errno for which some of them are lost, now or before; 0: none are."""
+        """Flush the named file; return the errno of any current or earlier data loss, or 0."""
         number = self._names.get(parent, name)
         if not number:
             inode = await self._find(parent, name)
@@ -324,4 +329,4 @@ def _check_xattr(name: bytes) -> None:
     if not name.startswith(_XATTR_PREFIXES) and name not in _ACLS:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if name in _XATTR_PREFIXES:
-        raise NamespaceRefusal(errno.EINVAL, "nothing follows the prefix")
+        raise NamespaceRefusal(errno.EINVAL, "the attribute name is empty after its prefix")

@@ -1,10 +1,11 @@
-"""Ask for the bytes of a small file when it is opened, and answer its first read with them. The open does not wait.
+"""Asynchronous prefetch of a small file at open, used to answer its first read.
 
-Rules: the daemon is asked after it has told of a revision, so its bytes are of that one or a later. They are an answer
-only to a read that finds this revision still, by a lease or by asking: then there was no later one before that read
-began. Who has dirty bytes of the file does not come here. A call that failed before anybody read is nobody's error.
+The request is sent after the daemon has reported a revision, so the data is of that revision or a later one. It is used
+only if the read finds the same revision, through a lease or a request, which proves that there was no later one before
+the read began. Files with dirty data bypass this module. A prefetch that fails before the read is ignored.
 
-Bounds: HELD_MAX files, the oldest is let go; UNANSWERED_MAX calls, beyond which reads ask for themselves.
+At most HELD_MAX files are held, and the oldest is dropped. Beyond UNANSWERED_MAX outstanding calls, opens do not
+prefetch.
 """
 
 from typing import Final
@@ -22,7 +23,7 @@ from dwfs.client import Client
 from dwfs.engine.inodes import Inodes
 
 HELD_MAX: Final = 64  # 4 MiB
-UNANSWERED_MAX: Final = 8  # a quarter of what the daemon takes in hand of one connection
+UNANSWERED_MAX: Final = 8  # a quarter of the daemon's concurrent requests per connection
 
 
 @attrs.frozen
@@ -33,17 +34,17 @@ class _Asked:
 
 
 class Openings:
-    """Of all handles of a mount. It has no task: opens ask, and the client delivers."""
+    """The open-time prefetches of a mount. It has no task: opens send requests and the client delivers replies."""
 
     def __init__(self, client: Client, inodes: Inodes) -> None:
         self._client = client
         self._inodes = inodes
         self._first_reads = FirstReads()
-        self._asked: dict[int, _Asked] = {}  # by handle, the oldest first
+        self._asked: dict[int, _Asked] = {}  # by handle, oldest first
         self._unanswered: list[Call] = []
 
     def ask(self, fh: int, inode: Inode) -> None:
-        """A small file was opened whose bytes are not here; `inode`: as it was some time before."""
+        """Start prefetching a small uncached file that was just opened. `inode` may be stale."""
         self._unanswered = [call for call in self._unanswered if not call.is_over]
         if inode.changed >= AHEAD or not self._client.is_connected or len(self._unanswered) >= UNANSWERED_MAX:
             return
@@ -56,7 +57,7 @@ class Openings:
             del self._asked[next(iter(self._asked))]
 
     async def take(self, fh: int, inode: Inode) -> memoryview | None:
-        """All bytes of a file that is so now, once; None: they have to be asked for. Raises as Client.call()."""
+        """Return the prefetched file once, if it matches this revision, or None. Raises as `Client.call` does."""
         asked = self._asked.pop(fh, None)
         if inode.size <= BLOCK_BYTES:
             self._first_reads.needed()
@@ -68,5 +69,5 @@ class Openings:
         return asked.call.payload
 
     def drop(self, fh: int) -> None:
-        """A handle is closed."""
+        """Discard the prefetch of a closed handle."""
         self._asked.pop(fh, None)

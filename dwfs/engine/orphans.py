@@ -1,4 +1,4 @@
-"""Tells the daemon which orphans nobody holds any more: in batches, soon after."""
+"""Batched release of unreferenced orphans to the daemon."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -15,13 +15,13 @@ from dwfs.cache.references import References
 from dwfs.client import Client
 from dwfs.engine.inodes import Inodes
 
-_PAUSE_S: Final = 0.05  # removing a tree makes many at once
+_PAUSE_S: Final = 0.05  # batching delay; removing a tree creates many orphans at once
 _BATCH_MAX: Final = 256
 _RETRY_S: Final = 1.0
 
 
 class Orphans:
-    """What the kernel and the handles let go of."""
+    """Tracker that releases orphans once neither the kernel nor a handle refers to them."""
 
     def __init__(
         self,
@@ -41,21 +41,23 @@ class Orphans:
         self._wake = trio.Event()
 
     async def run(self) -> None:
-        """Release what is free, until cancelled."""
+        """Release unreferenced orphans until cancelled."""
         while True:
             await self._wake.wait()
             await trio.sleep(_PAUSE_S)
             self._wake = trio.Event()
-            # What is freed meanwhile waits for the next pause: else each few files of a tree cost a call and a command.
+            # Orphans freed in the meantime wait for the next round; otherwise every few files of a tree would cost a
+            # call and a log entry.
             for _ in range(0, self._references.free_count(), _BATCH_MAX):
                 await self._release(self._references.take_free(_BATCH_MAX))
 
     def add(self, numbers: Iterable[InodeNumber]) -> None:
-        """These lost their last name: what is dirty of them need not be stored, unless somebody reads it still."""
+        """Record inodes that lost their last link, and discard their dirty data unless they are open."""
         for number in numbers:
             known = self._inodes.cache.get(number)
             if known is None or known.links or self._dirty.get(number) is None:
-                self._inodes.drop(number)  # else an older answer to a store would take its place, with a link
+                # a dirty orphan stays cached, or an older store reply would restore its link count
+                self._inodes.drop(number)
             self._blocks.drop(number)
             if not self._references.is_open(number):
                 self._forget_bytes(number)
@@ -63,13 +65,13 @@ class Orphans:
         self._look()
 
     def forgotten(self, counts: Iterable[tuple[InodeNumber, int]]) -> None:
-        """The kernel gives back lookups."""
+        """Decrease kernel lookup counts after a FORGET."""
         for number, count in counts:
             self._references.forgotten(number, count)
         self._look()
 
     def closed(self, number: InodeNumber) -> None:
-        """A handle was closed."""
+        """Record that a handle was closed."""
         self._references.closed(number)
         if self._references.is_orphan(number) and not self._references.is_open(number):
             self._forget_bytes(number)
@@ -77,7 +79,7 @@ class Orphans:
         self._look()
 
     def _forget_bytes(self, number: InodeNumber) -> None:
-        """Not those that a lease has kept back at close, of a file that another mount may have open."""
+        """Discard an orphan's dirty data, unless a lease deferred it and another mount may have the file open."""
         file, coherence = self._dirty.get(number), self._coherence
         if file is not None and (not file.lease or coherence.exclusive or coherence.leases.is_unseen(number)):
             self._dirty.forget(number)

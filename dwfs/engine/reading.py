@@ -1,7 +1,8 @@
-"""Bytes that the daemon has, of files with nothing dirty: from the nearest place that has them.
+"""The read path for files without dirty data.
 
-That is the blocks in memory, the disk cache, what was asked for at the open or ahead of a reader, and then the daemon.
-Blocks and what is ahead count only while the inode is trusted; the others also by a revision that was just asked for.
+The sources, in order, are the block cache, the disk cache, data prefetched at open or by read-ahead, and the daemon.
+The block cache and read-ahead are used only while the inode is trusted. The others are also valid for a revision that
+was just fetched.
 """
 
 from functools import partial
@@ -23,9 +24,9 @@ from dwfs.patience import Patience
 
 
 class Reading:
-    """Of all handles of a mount."""
+    """The read path shared by all handles of a mount."""
 
-    def __init__(  # noqa: PLR0913  the engine's parts meet here
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         client: Client,
@@ -46,7 +47,7 @@ class Reading:
         self._ahead = ReadingAhead(client, inodes, patience)
 
     def opened(self, fh: int, number: InodeNumber) -> None:
-        """A file was opened to be read: the bytes of a small one set out now."""
+        """Start prefetching a file that was opened for reading, if it is small and not cached."""
         inode = self._inodes.last_told(number)
         if inode is None or not inode.allocated or inode.size > BLOCK_BYTES or self._disk.has(inode):
             return
@@ -55,12 +56,12 @@ class Reading:
         self._openings.ask(fh, inode)
 
     def closed(self, fh: int) -> None:
-        """Nothing more is read through a handle."""
+        """Discard the prefetched data of a closed handle."""
         self._openings.drop(fh)
         self._ahead.drop(fh)
 
     async def read(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
-        """Bytes within a file that is so now; around a small read, what will be asked for next."""
+        """Read a range of a file at this revision. A small read also caches the surrounding block."""
         if not self._coherence.trusts(inode.number):
             self._ahead.drop(fh)
             return await self._fetch(fh, inode, offset, length)

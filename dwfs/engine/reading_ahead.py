@@ -1,9 +1,10 @@
-"""Ask the daemon for what will be read next (dwfs.cache.readahead, dwfs.cache.strides), and answer reads with it.
+"""Read-ahead: prefetches the ranges predicted by dwfs.cache.readahead and dwfs.cache.strides.
 
-Rules: bytes are an answer only while the inode is trusted and of the revision at which they were asked for, and nothing
-was forgotten since; who has dirty bytes of the file does not come here. A piece that failed is nobody's error: the read
-asks for itself, and nothing more is asked ahead of that revision through that handle. A piece counts against the bound
-until it is both answered and let go.
+Prefetched data is used only while the inode is trusted and has the revision at which the data was requested, and the
+cache has not been invalidated since. Files with dirty data bypass this module.
+
+A failed prefetch is not reported. The read sends its own request, and read-ahead stops for that handle and revision. A
+piece counts against the memory limit until it is both answered and released.
 """
 
 from collections import deque
@@ -26,8 +27,8 @@ from dwfs.client import Client
 from dwfs.engine.inodes import Inodes
 from dwfs.patience import Patience
 
-HELD_BYTES_MAX: Final = 32 * MIB  # of the mount; beyond it reads ask for themselves
-IDLE_S: Final = 1.0  # who has not read for so long leaves his pieces to those who do
+HELD_BYTES_MAX: Final = 32 * MIB  # per mount; beyond this, nothing more is prefetched
+IDLE_S: Final = 1.0  # a reader idle for this long gives up its pieces to active readers
 
 
 @attrs.frozen(eq=False)
@@ -46,54 +47,54 @@ class _Piece:
 
 @attrs.define(eq=False)
 class _Reader:
-    """One handle, at one revision of its file."""
+    """The read-ahead state of one handle at one file revision."""
 
     changed: LogIndex
     forgotten: int
     pattern: Pattern = attrs.field(factory=Pattern)
-    pieces: deque[_Piece] = attrs.field(factory=deque)  # in the order of the file
+    pieces: deque[_Piece] = attrs.field(factory=deque)  # in file order
     stride: Stride = attrs.field(factory=Stride)
-    records: dict[int, _Piece] = attrs.field(factory=dict)  # of the stride, by their numbers
+    records: dict[int, _Piece] = attrs.field(factory=dict)  # strided records, by number
     read_at: float = 0.0
     has_failed: bool = False
 
 
 class ReadingAhead:
-    """Of all handles of a mount. It has no task: reads ask, and the client delivers."""
+    """The read-ahead of a mount. It has no task: reads send requests and the client delivers replies."""
 
     def __init__(self, client: Client, inodes: Inodes, patience: Patience) -> None:
         self._client = client
         self._inodes = inodes
         self._patience = patience
         self._readers: dict[int, _Reader] = {}
-        self._holding: dict[_Reader, None] = {}  # those with pieces; first who has not read for longest
-        self._unanswered: set[_Piece] = set()  # that were let go
+        self._holding: dict[_Reader, None] = {}  # readers with pieces, least recently active first
+        self._unanswered: set[_Piece] = set()  # released but still outstanding
         self._held_bytes = 0
 
     async def read(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer | None:
-        """Bytes within a trusted file that has nothing dirty; None: they were not read ahead.
+        """Return a prefetched range of a trusted, clean file, or None if it was not prefetched.
 
         Raises:
-            Unreachable: they did not come within the bound.
-            Interrupted: who waits for them has a signal.
+            Unreachable: the data did not arrive before the timeout.
+            Interrupted: the requesting process has a pending signal.
         """
         reader, read = self._reader(fh, inode), Span(offset, offset + length)
         record = self._in_stride(reader, inode, read)
         return await self._answer(reader, inode, read, self._in_stream(reader, inode, read) or record)
 
     async def read_block(self, fh: int, inode: Inode, read: Span, block: Span) -> Buffer | None:
-        """The block around a small read, which is no part of a stream; else as read()."""
+        """Return the prefetched block around a small, non-sequential read. Otherwise like `read`."""
         reader = self._reader(fh, inode)
         return await self._answer(reader, inode, block, self._in_stride(reader, inode, read))
 
     def drop(self, fh: int) -> None:
-        """Nothing that was read ahead through a handle will be read."""
+        """Discard everything prefetched for a handle."""
         reader = self._readers.pop(fh, None)
         if reader is not None:
             self._let_all_go(reader)
 
     def _in_stream(self, reader: _Reader, inode: Inode, read: Span) -> list[_Piece]:
-        """Go on with the stream, or end it; the pieces that a read touches."""
+        """Continue or end the sequential stream; return the pieces that overlap the read."""
         if not reader.pattern.follows(read) or reader.has_failed:
             self._let_go(reader, inode.size)
             return []
@@ -104,7 +105,7 @@ class ReadingAhead:
         return pieces
 
     def _in_stride(self, reader: _Reader, inode: Inode, read: Span) -> list[_Piece]:
-        """Go on with the stride, or end it; the record that was meant for this read, which the file's end may cut."""
+        """Continue or end the stride; return the record predicted for this read, which EOF may shorten."""
         follows = reader.stride.follows(read) and not reader.has_failed
         record = reader.records.pop(reader.stride.reads, None)
         if record is not None:
@@ -138,7 +139,7 @@ class ReadingAhead:
         return reader.changed == inode.changed and reader.forgotten == self._inodes.forgotten
 
     def _room(self, reader: _Reader) -> int:
-        """How much may be asked for by one who reads now; _note_holding() must follow."""
+        """Return how many bytes an active reader may prefetch. The caller must then call `_note_holding`."""
         reader.read_at = now = trio.current_time()
         self._holding.pop(reader, None)
         while self._holding and (oldest := next(iter(self._holding))).read_at < now - IDLE_S and self._is_short:
@@ -162,14 +163,14 @@ class ReadingAhead:
         return self._held_bytes + WINDOW_BYTES_MAX > HELD_BYTES_MAX
 
     def _answered(self, piece: _Piece, call: Call) -> None:
-        call.heard = None  # or the two would keep each other, and the bytes, until the next collection
+        call.heard = None  # break the reference cycle, which would keep the data until the next collection
         piece.over.set()
         if piece in self._unanswered:
             self._unanswered.remove(piece)
             self._held_bytes -= piece.span.length
 
     def _let_go(self, reader: _Reader, end: int) -> None:
-        """Of the pieces that end there or before."""
+        """Release the pieces that end at or before `end`."""
         while reader.pieces and reader.pieces[0].span.end <= end:
             self._release(reader.pieces.popleft())
         self._note_holding(reader)
@@ -189,12 +190,12 @@ class ReadingAhead:
             self._unanswered.add(piece)
 
     def _comes_at_once(self, piece: _Piece) -> bool:
-        """Parking costs more than the daemon takes for a record that it has in memory."""
+        """Poll briefly for a small piece: parking takes longer than the daemon needs for cached data."""
         return piece.span.length < PIECE_BYTES and self._client.answer_comes(piece.call)
 
     async def _wait_for(self, pieces: list[_Piece]) -> None:
         if all(piece.call.is_over or self._comes_at_once(piece) for piece in pieces):
             return
-        with self._patience.bounded("the daemon did not answer a read within the bound", Read.__name__):
+        with self._patience.bounded("timed out waiting for the daemon to answer a read", Read.__name__):
             for piece in pieces:
                 await piece.over.wait()

@@ -1,4 +1,4 @@
-"""The time that a file is stamped with here: by the kernel's own clock for files (dwd/adapters/wall_clock.py: why)."""
+"""File timestamps taken from the kernel's file system clock. See dwd.adapters.wall_clock for the reason."""
 
 import os
 from functools import cache
@@ -6,16 +6,19 @@ from time import time_ns
 
 
 def stamp() -> int:
-    """Nanoseconds since 1970, UTC: what a file gets that is touched now, and later than any time shown before."""
+    """Return the timestamp for a file changed now, in nanoseconds since the epoch.
+
+    It is later than any timestamp shown before.
+    """
     file, before = _file(), time_ns()
     os.utime(file)
     if (given := os.fstat(file).st_mtime_ns) > before:
-        return given  # as mostly in a burst: no other file has been given a time since our last
-    os.utime(file)  # a time that was looked at is not given again
+        return given  # usual in a burst: no other file was stamped since the last call
+    os.utime(file)  # the kernel does not reuse a timestamp that has been read
     return os.fstat(file).st_mtime_ns
 
 
 @cache
 def _file() -> int:
-    """One for the process, in memory."""
+    """Return the process-wide in-memory file used to read the clock."""
     return os.memfd_create("dwfs-clock")

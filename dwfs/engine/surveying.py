@@ -1,8 +1,8 @@
-"""Ask the daemon for the hashes of a directory in which many free names are looked for (dwfs.cache.name_filters).
+"""Loading of name filters for directories with many negative lookups (dwfs.cache.name_filters).
 
-Rules: only while the volume is ours alone; a lease may be gone before that has paid. One page is asked for at a time,
-for whoever else asks waits behind it. It is only meant to save time, so its failure is nobody's error. What voids the
-names that are known voids the filter, and ends its survey.
+Filters are loaded only under exclusive access, because a lease may end before the filter pays off. One page of hashes
+is requested at a time, since other requests queue behind it. Loading is only an optimization, so failures are ignored.
+Invalidating a directory's names also discards its filter and stops the load.
 """
 
 import math
@@ -19,7 +19,7 @@ from dwfs.engine.inodes import Inodes
 
 
 class Surveys:
-    """Of a mount. It has no task: lookups begin one, and each answer asks for the next."""
+    """The filter loader of a mount. It has no task: a lookup starts a load, and each reply continues it."""
 
     def __init__(self, *, client: Client, coherence: Coherence, inodes: Inodes, filters: NameFilters) -> None:
         self._client = client
@@ -29,7 +29,7 @@ class Surveys:
         self._is_asking = False
 
     def missed(self, parent: InodeNumber) -> None:
-        """The daemon was asked for a name that is free."""
+        """Record a negative lookup, and start loading a filter if that is now worthwhile."""
         seed, directory = self._client.seed_of_hashes, self._inodes.cache.get(parent)
         if seed is None or directory is None or not self._coherence.exclusive:
             return
