@@ -1,1 +1,1 @@
-"""The set of bricks: which are open, how each is called, judged, and given up."""
+"""Brick management: the set of open bricks, brick I/O, health tracking and ejection."""

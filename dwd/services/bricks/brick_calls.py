@@ -1,7 +1,7 @@
-"""Call bricks in worker threads that may be left behind: a disk that hangs costs its thread, and nobody waits.
+"""Brick I/O in worker threads that can be abandoned, so that a hung disk blocks only its own thread.
 
-Rules: every outcome is reported to Bricks. A write that is given up removes its own file when it ends; until
-then nothing else is written to that brick, so that it removes nobody else's.
+Every outcome is reported to `Bricks`. An abandoned write removes its own file when it finishes. Until then nothing else
+is written to that brick, so the cleanup cannot remove another write's file.
 """
 
 import errno
@@ -30,35 +30,36 @@ from dwd.services.timing.delays import DELAYS
 _T = TypeVar("_T")
 ShardPlace: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
 
-_ABANDON_S_MAX: Final = 5.0  # for removing shards that no record will name; what is left is swept soon
-_ANSWER_S_MAX: Final = 60.0  # about one shard; else a disk that hangs would end scrub, healing or collection for good
-_CALLS_MAX: Final = 32  # that somebody waits for; the next ones wait for these. Four segments of 4+2 are 24 already.
-_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # threads left behind: none is begun on a brick that is late
+_ABANDON_S_MAX: Final = 5.0  # timeout for removing unreferenced shards; leftovers are swept soon
+_ANSWER_S_MAX: Final = 60.0  # per shard; without it a hung disk would block scrub, healing or GC forever
+_CALLS_MAX: Final = 32  # concurrent awaited calls; further calls queue. Four 4+2 segments already need 24.
+_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # for abandonable threads; none is started on a late brick
 
 
-UNREADABLE: Final = (CorruptShard, BrickFault, FormatTooNew)  # what reading a shard may raise
+UNREADABLE: Final = (CorruptShard, BrickFault, FormatTooNew)  # errors that reading a shard may raise
 
 
 class _Fate(Enum):
-    WAITING = auto()  # for its thread
+    WAITING = auto()  # for a worker thread
     RUNNING = auto()
     ENDED = auto()
     GIVEN_UP = auto()
 
 
 class ShardWrite:
-    """One shard on its way to one brick. Its thread and the one who waits agree on its fate under a lock.
+    """A write of one shard to one brick. The worker thread and the caller agree on its state under a lock.
 
-    One that replaces what lies there is a leader's (consensus/lead.py): when the lead is over nothing is removed.
-    Nor is a shard that is sound by then: whoever else met the damage had it mended, and segments are written once, so
-    it is the same. To remove it first would open a window in which a power cut takes a shard that was whole.
+    Only the leader replaces existing shards (see `dwd.services.consensus.lead`), and it removes nothing once its term
+    has ended. An existing shard that verifies is also kept: another task has already repaired it, and because segments
+    are write-once its content is identical. Removing it first would open a window in which a power failure loses an
+    intact shard.
     """
 
     def __init__(self, brick: Brick, segment: SegmentId, index: ShardIndex, *, replaces: bool = False) -> None:
         self.brick = brick
         self.segment = segment
         self.index = index
-        self._replaces = replaces  # what lies there is removed first, if it is not sound
+        self._replaces = replaces  # remove the existing shard first, unless it is intact
         self._made = False
         self.failure: DwError | None = None
         self._began: float | None = None
@@ -68,7 +69,7 @@ class ShardWrite:
 
     @property
     def place(self) -> ShardPlace:
-        """Where the shard lies, once it does."""
+        """The brick, segment and index that this write targets."""
         return self.brick, self.segment, self.index
 
     @property
@@ -78,23 +79,23 @@ class ShardWrite:
 
     @property
     def undoable(self) -> bool:
-        """Whether the shard is durable on its brick because of this, and was not before."""
+        """Whether this write created the shard and made it durable."""
         return self.stored and self._made
 
     @property
     def seconds(self) -> float | None:
-        """What the brick took, or has taken until now; None: it was not asked."""
+        """The time the brick took, or has taken so far; None if the write has not started."""
         if self._began is None:
             return None
         return (perf_counter() if self._ended is None else self._ended) - self._began
 
     def perform(self, image: ShardImage, when_late: Callable[[], None]) -> None:
-        """In the thread: write; if nobody waits any more, remove the file and call `when_late`."""
+        """Write the shard in the worker thread. If it was abandoned, remove the file and call `when_late`."""
         with self._lock:
             if not self._may_touch():
                 self._fate = _Fate.GIVEN_UP
             if self._fate is _Fate.GIVEN_UP:
-                return  # before it began
+                return  # abandoned before it started
             self._fate = _Fate.RUNNING
         self._began = perf_counter()
         try:
@@ -116,7 +117,7 @@ class ShardWrite:
             when_late()
 
     def _is_sound(self) -> bool:
-        """Of what lies there; what is not sound lies there no more. Raises BrickFault."""
+        """Return whether the existing shard is intact, and remove it if it is not. Raises BrickFault."""
         try:
             self.brick.verify_shard(self.segment, self.index)
         except ShardMissing:
@@ -127,11 +128,11 @@ class ShardWrite:
         return True
 
     def _may_touch(self) -> bool:
-        """Whether what lies there may be removed."""
+        """Return whether the existing shard may be removed."""
         return not self._replaces or still_holds()
 
     def give_up(self) -> bool:
-        """Wait no longer; whether the thread is still in it."""
+        """Abandon the write and return whether its thread is still running."""
         with self._lock:
             running = self._fate is _Fate.RUNNING
             if self._fate is not _Fate.ENDED:
@@ -140,7 +141,7 @@ class ShardWrite:
 
 
 class ShardRead:
-    """A range of a shard that a brick was asked for."""
+    """A read of one shard range from one brick."""
 
     def __init__(self, brick: Brick, segment: SegmentId, part: ShardRange) -> None:
         self.brick = brick
@@ -148,16 +149,16 @@ class ShardRead:
         self.part = part
         self.found: Buffer | None = None
         self.failure: CorruptShard | BrickFault | FormatTooNew | None = None
-        self.given_up = False  # nobody waits for the thread: it is to set `answered`
+        self.given_up = False  # the caller no longer waits for the thread, which must set `answered`
         self.answered = trio.Event()
 
     @property
     def ended(self) -> bool:
-        """Whether there is an answer."""
+        """Whether the read has returned data or failed."""
         return self.found is not None or self.failure is not None
 
     def perform(self, token: trio.lowlevel.TrioToken) -> None:
-        """In the thread."""
+        """Read the range. Runs in the worker thread."""
         part = self.part
         try:
             self.found = _read_waiting(self.brick, self.segment, part.index, part.offset, part.length)
@@ -169,20 +170,20 @@ class ShardRead:
 
 
 class BrickCalls:
-    """All reading and writing of shards goes through here."""
+    """The single entry point for shard reads and writes."""
 
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
         self._calls = trio.CapacityLimiter(_CALLS_MAX)
-        self.left_behind: Counter[BrickId] = Counter()  # shards that nobody will name, where they may still lie
+        self.left_behind: Counter[BrickId] = Counter()  # unreferenced shards that may remain, per brick
 
     async def call(self, brick: Brick, function: Callable[[], _T], *, timed: bool = False) -> _T:
-        """Perform something on a brick in a thread. Cancelled, it leaves the thread behind.
+        """Run a brick operation in a worker thread. Cancellation abandons the thread.
 
-        `timed`: it is a read, whose time tells how fast the brick is.
+        Set `timed` for reads, whose duration is recorded as the brick's latency. Exceptions from `function` propagate.
 
         Raises:
-            What the function raises; BrickFault: it does not return.
+            BrickFault: the call timed out.
         """
         async with self._calls:
             began = trio.current_time()
@@ -196,9 +197,9 @@ class BrickCalls:
                 self._bricks.report(brick.id, trio.current_time() - began if timed else None, failure)
 
     async def remove(self, brick: Brick, removal: Callable[[], _T]) -> _T:
-        """Perform what takes a shard away. Raises BrickFault.
+        """Run an operation that removes a shard. Raises BrickFault.
 
-        One that is given up counts as a late write: it must not take a shard that is named there anew meanwhile.
+        An abandoned removal counts as a late write, so that it cannot remove a shard placed there in the meantime.
         """
         ended, token = threading.Event(), trio.lowlevel.current_trio_token()
 
@@ -218,9 +219,10 @@ class BrickCalls:
             raise
 
     async def abandon(self, shards: Collection[ShardPlace], *, while_leading: bool = False) -> set[BrickId]:
-        """Remove shards that no record will name, also when cancelled; the bricks that would not, or not in time.
+        """Remove unreferenced shards, even if cancelled, and return the bricks that failed or timed out.
 
-        `while_leading`: not once another may lead, and name them.
+        With `while_leading`, nothing is removed once another node may be leader, because it could reference these
+        shards.
         """
         kept = Counter(brick.id for brick, _, _ in shards)
 
@@ -241,15 +243,15 @@ class BrickCalls:
         return set(+kept)
 
     async def compute(self, function: Callable[[], _T]) -> _T:
-        """Perform something that no disk can stall in a thread."""
+        """Run a function that does no disk I/O in a worker thread."""
         return await trio.to_thread.run_sync(function, limiter=self._calls)
 
     async def read(self, brick: Brick, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> Buffer:
-        """A verified range of a shard's body. Raises as Brick.read does."""
+        """Read and verify a range of a shard's body. Raises the same errors as `Brick.read`."""
         return await self.call(brick, lambda: _read_waiting(brick, segment, index, offset, length), timed=True)
 
     async def ask(self, asked: ShardRead, patience_s: float) -> float:
-        """Perform a read; the seconds it took. After `patience_s` its answer comes later, if ever."""
+        """Run a read and return the seconds waited. After `patience_s`, the result arrives later or never."""
         async with self._calls:
             began = trio.current_time()
             with trio.move_on_after(patience_s):
@@ -262,13 +264,13 @@ class BrickCalls:
         return seconds
 
     async def perform(self, work: Callable[[], None], patience_s: float) -> None:
-        """Perform something in a thread that reports of bricks itself; after `patience_s` it is left behind."""
+        """Run `work`, which reports its own brick outcomes, in a thread that is abandoned after `patience_s`."""
         async with self._calls:
             with trio.move_on_after(patience_s):
                 await trio.to_thread.run_sync(work, limiter=_UNBOUNDED, abandon_on_cancel=True)
 
     async def write(self, write: ShardWrite, image: ShardImage) -> None:
-        """Write a shard; what came of it is in `write`, also after a deadline has cancelled this."""
+        """Write a shard. The outcome is recorded in `write`, even if a deadline cancels this call."""
         when_late = self.when_late(write)
         async with self._calls:
             try:
@@ -279,7 +281,7 @@ class BrickCalls:
                 self.end(write)
 
     def when_late(self, write: ShardWrite) -> Callable[[], None]:
-        """What the thread of a write calls when nobody waits for it any more."""
+        """Return the callback that the thread of an abandoned write calls when it finishes."""
         token = trio.lowlevel.current_trio_token()
         number = write.brick.id
 
@@ -290,30 +292,30 @@ class BrickCalls:
         return tell
 
     def end(self, write: ShardWrite) -> None:
-        """Wait no longer for a write, which ended or not, or was never begun."""
+        """Stop waiting for a write, whether it has finished, is still running or never started."""
         if write.give_up():
             self._bricks.write_is_late(write.brick.id, write)
         if write.seconds is not None:
             self._bricks.report(write.brick.id, write.seconds, write.failure)
 
     def note(self, number: BrickId, seconds: float) -> None:
-        """A brick answered, or kept a thread waiting, for so long."""
+        """Record how long a brick took to respond, or has blocked a thread so far."""
         self._bricks.report(number, seconds, None)
 
 
 async def _answer_of(brick: Brick, function: Callable[[], _T]) -> _T:
-    failure: DwError = BrickFault(f"brick {brick.id} has not answered for {_ANSWER_S_MAX:.0f} s")
+    failure: DwError = BrickFault(f"brick {brick.id} has not responded for {_ANSWER_S_MAX:.0f} s")
     async with allowing(_ANSWER_S_MAX):
         try:
             return await trio.to_thread.run_sync(function, limiter=_UNBOUNDED, abandon_on_cancel=True)
-        except DwError as raised:  # from here it would come out in a group
+        except DwError as raised:  # raising here would wrap it in an exception group
             failure = raised
     raise failure
 
 
 @contextmanager
 def _asked(what: str, brick: BrickId) -> Iterator[None]:
-    """In a thread, a brick does something that somebody waits for."""
+    """Record a brick operation in a worker thread as a delay and a trace span."""
     with DELAYS.during("brick", str(brick)), Stretch(what, facts={"brick": brick}):
         yield
 
@@ -322,5 +324,5 @@ def _read_waiting(brick: Brick, segment: SegmentId, index: ShardIndex, offset: i
     with _asked("read shard", brick.id):
         data = brick.read(segment, index, offset, length, wait=True)
     if data is None:
-        raise BrickFault(f"brick {brick.id} gave no answer: {errno.errorcode[errno.EIO]}")
+        raise BrickFault(f"brick {brick.id} returned no data: {errno.errorcode[errno.EIO]}")
     return data

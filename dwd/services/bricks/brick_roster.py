@@ -1,8 +1,8 @@
-"""The set of bricks kept as the records have it: of this node and, in a cluster, of all others.
+"""Synchronization of the brick set with the brick records of all nodes.
 
-Rules: a record of another node's brick makes it part of the set, reached over the network; it is looked for like one
-whose disk has gone. A record that says something else is heeded. A removed one goes. This node's own bricks are
-opened by who knows their folders (node.py, BrickRegister).
+A record of another node's brick adds it to the set as a remote brick, which is probed like a missing disk until it
+responds. Changed records are applied, and removed bricks are detached. Local bricks are opened by the code that knows
+their directories (`dwd.node`, `BrickRegister`).
 """
 
 from collections.abc import Callable
@@ -15,21 +15,21 @@ from dwd.namespace.state import State
 from dwd.ports import Brick
 from dwd.services.bricks.bricks import Bricks
 
-_NOT_YET: Final = "its node has not been asked yet"
+_NOT_YET: Final = "its node has not been contacted yet"
 
 
 class BrickRoster:
-    """Called whenever a record may have changed."""
+    """A callback that updates the brick set whenever a brick record may have changed."""
 
     def __init__(self, node: NodeId, state: State, bricks: Bricks, open_remote: Callable[[BrickRecord], Brick]) -> None:
-        """`open_remote` blocks; raises BrickFault or a Refusal."""
+        """Initialize the roster. `open_remote` blocks, and may raise BrickFault or a Refusal."""
         self._node = node
         self._state = state
         self._bricks = bricks
         self._open_remote = open_remote
 
     def call(self) -> None:
-        """Compare the set with the records."""
+        """Reconcile the brick set with the records."""
         known = self._bricks.records()
         for record in self._state.bricks():
             before = known.get(record.id)

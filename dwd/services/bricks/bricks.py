@@ -1,8 +1,9 @@
-"""The set of bricks of this node: which are open, what each may be used for, and the evidence.
+"""This node's brick set: which bricks are open, what each may be used for, and why.
 
-Rules: a brick is in `online()` only while its folder is there and has the superblock that it was opened with;
-descriptors that are still open do not count. Every brick is looked at now and then (look_periods.py), and at
-once after an error; one that is gone comes back only with the same uuid. A disk may hang at any call: threads make all.
+A brick is in `online()` only while its directory exists and holds the superblock it was opened with; open descriptors
+alone are not enough. Every brick is probed periodically (see `dwd.services.bricks.look_periods`) and immediately after
+an error. A missing brick is accepted again only with the same UUID. Any disk call can hang, so all of them run in
+threads.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -32,40 +33,40 @@ from dwd.services.timing.beats import until_next_beat
 _T = TypeVar("_T")
 
 _PERIOD_S: Final = 1.0
-_PERIOD_S_MIN: Final = 0.05  # between two rounds, however many errors there are
-_ANSWER_S_MAX: Final = 5.0  # to a probe: a brick that takes longer counts as gone
-_PROBES_MAX: Final = 8  # threads; one that hangs keeps its thread until the disk answers
-_MEASURE_S_MAX: Final = 0.5  # then a brick keeps the figures that it had
-_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # threads that measure: one for each brick
+_PERIOD_S_MIN: Final = 0.05  # minimum time between probe rounds, however many errors occur
+_ANSWER_S_MAX: Final = 5.0  # probe timeout; a slower brick is treated as offline
+_PROBES_MAX: Final = 8  # probe threads; a hung probe holds its thread until the disk responds
+_MEASURE_S_MAX: Final = 0.5  # after this timeout a brick keeps its previous measurement
+_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # measuring threads, at most one per brick
 
 
 @attrs.define(eq=False)
 class _Place:
-    """What is kept of one brick."""
+    """The tracked state of one brick."""
 
     record: BrickRecord
     reopen: Callable[[], Brick]
     state: BrickCondition
-    brick: Brick | None = None  # not None: it is in online()
+    brick: Brick | None = None  # set while the brick is open
     health: BrickHealth = attrs.Factory(lambda: BrickHealth(trio.current_time()))
     verdict: Health | None = None
     room: BrickSpace | None = None
-    appearances: int = 0  # of all bricks, when it last came
-    absence: float = 0.0  # seconds before that
-    faults: int = 0  # operations that failed, or were given up: nobody knows what became of them
+    appearances: int = 0  # value of the set-wide counter when this brick last came online
+    absence: float = 0.0  # seconds it had been offline before that
+    faults: int = 0  # failed or abandoned operations, whose effect is unknown
     late_writes: set[object] = attrs.Factory(set)
-    look: trio.Event | None = None  # being looked at: set when that ends
-    looked: float = float("-inf")  # when the last look that ended had begun
-    hangs: bool = False  # a thread that was sent to look has not come back
-    is_measured: bool = False  # a thread is at it
+    look: trio.Event | None = None  # probe in progress; set when it ends
+    looked: float = float("-inf")  # start time of the last completed probe
+    hangs: bool = False  # a probe thread has not returned
+    is_measured: bool = False  # a thread is measuring its free space
 
 
 class Bricks:
-    """All bricks that records name on this node, here or not. A record without a uuid takes the first that comes."""
+    """All bricks known to this node, online or not. A record without a UUID accepts the first brick found."""
 
     def __init__(self, level: Level = Level.BRICK, here: NodeId = FIRST_NODE) -> None:
-        """`level`: of the failure domains that the shards of a segment are spread over; `here`: this node."""
-        self.level = self._wanted_level = level  # `level` is what they are kept apart by now
+        """Create an empty set for node `here` that spreads shards across failure domains at `level`."""
+        self.level = self._wanted_level = level  # `level` is the level currently in effect
         self.in_service = InService(level, ())
         self._here = here
         self._places: dict[BrickId, _Place] = {}
@@ -80,34 +81,35 @@ class Bricks:
         self.changed = trio.Event()  # replaced whenever the set, a record or a condition changes
 
     def spread_over(self, level: Level) -> None:
-        """From now on shards of a segment are kept apart at this level; by node, while just one such takes any."""
+        """Spread shards across failure domains at `level`, or across nodes while only one domain is writable."""
         self._wanted_level = level
         self._announce()
 
     def attach(self, brick: Brick, record: BrickRecord, reopen: Callable[[], Brick]) -> None:
-        """Take an open brick into the set; `reopen` looks for it when it is lost.
+        """Add an open brick to the set.
 
-        `reopen` blocks, and raises BrickFault (it is not there) or a Refusal (another lies there).
+        `reopen` is called to find the brick again after it goes offline. It blocks, and raises BrickFault if the brick
+        is absent or a Refusal if a different brick is in its place.
         """
-        self._places[record.id] = place = _Place(record, reopen, BrickCondition(Condition.MISSING, "not looked at yet"))
+        self._places[record.id] = place = _Place(record, reopen, BrickCondition(Condition.MISSING, "not probed yet"))
         self._appear(place, brick, None)
 
     def expect(self, record: BrickRecord, reopen: Callable[[], Brick], evidence: str, *, seen: bool = True) -> None:
-        """Know of a brick that is not here now; it is looked for. `seen`: somebody has looked before."""
+        """Add a brick that is currently offline and keep probing for it. `seen` means it was probed before."""
         self._places[record.id] = _Place(record, reopen, BrickCondition(Condition.MISSING, evidence, seen))
         self._announce()
 
     def update(self, record: BrickRecord) -> None:
-        """The brick's record has changed."""
+        """Apply a changed brick record."""
         place = self._places[record.id]
-        if (place.record.standing, record.standing) == (Standing.EJECTED, Standing.ACTIVE):  # else it is ejected anew
+        if (place.record.standing, record.standing) == (Standing.EJECTED, Standing.ACTIVE):  # or it is ejected again
             place.health, place.verdict = BrickHealth(trio.current_time()), None
         place.record = record
         self._list(place)
         self._announce()
 
     def detach(self, number: BrickId) -> None:
-        """Forget a brick and close its files; a disk that hangs may take its time for that."""
+        """Remove a brick from the set and close its files in a thread, because the disk may hang."""
         place = self._places.pop(number)
         self._online.pop(number, None)
         if place.brick is not None:
@@ -115,33 +117,33 @@ class Bricks:
         self._announce()
 
     def close(self) -> None:
-        """Close the files of all of them."""
+        """Close the files of all online bricks."""
         for brick in self._online.values():
             brick.close()
 
-    # -- What a brick may be used for ----------------------------------------------------------------------------------
+    # -- Brick selection -----------------------------------------------------------------------------------------------
 
     def find(self, number: BrickId) -> Brick | None:
-        """A brick that can be read, also a suspected one."""
+        """Return the brick if it is readable, even if it is suspected, or None."""
         return self._online.get(number)
 
     def online(self) -> Mapping[BrickId, Brick]:
-        """All that find() finds: always the same mapping."""
+        """Return a live view of all readable bricks; the same mapping object on every call."""
         return self._view
 
     def records(self) -> Mapping[BrickId, BrickRecord]:
-        """All that are known, here or not."""
+        """Return the records of all known bricks, online or not."""
         return {number: place.record for number, place in self._places.items()}
 
     def doubtful(self, number: BrickId) -> bool:
-        """Whether a brick that can be read had better be read last."""
+        """Return whether a readable brick should be read only as a last resort."""
         place = self._places.get(number)
         return (
             place is None or place.state.condition is not Condition.ONLINE or place.record.standing is Standing.EJECTED
         )
 
     def writable(self, *, within_reserve: bool = False) -> list[Candidate]:
-        """The bricks that take new shards; those that have only their reserve left are asked for by healing."""
+        """Return the bricks that accept new shards. Healing sets `within_reserve` to use reserved space."""
         return [
             Candidate(number, place.record.weight, self.domain(number))
             for number, place in self._places.items()
@@ -149,68 +151,68 @@ class Bricks:
         ]
 
     def full(self) -> list[BrickId]:
-        """Bricks that would take new shards, and have only their reserve left."""
+        """Return the bricks that would accept new shards but have only reserved space left."""
         takers = (number for number, place in self._places.items() if _takes_new(place))
         return [number for number in takers if not _has_room(self._left(self._places[number]), within_reserve=False)]
 
     def margin_due(self, wanted: Protection, avoided: Collection[BrickId] = ()) -> int:
-        """How many of a new segment's shards may be lost: fewer than is wanted for want of bricks, never of room."""
+        """Return the redundancy a new segment must have. Missing bricks lower it; lack of space never does."""
         takers = {number for number, place in self._places.items() if _takes_new(place) and number not in avoided}
         return max(0, min(wanted.m, len(takers.union(self.full())) - 1))
 
     def domain(self, number: BrickId) -> str:
-        """The failure domain of a brick that is known."""
+        """Return the failure domain of a known brick."""
         return parse_domain(self._places[number].record.domain).at(self.level, number)
 
     def stand_at(self, node: NodeId, place: Domain) -> None:
-        """From now on distances are as seen from this node, which stands there."""
+        """Set the node and location from which brick distances are measured."""
         self._standpoint = Standpoint(node, place)
 
     def distance(self, number: BrickId) -> int:
-        """How far away a brick is, as Domain.distance has it; a brick of this node itself is at 0."""
+        """Return the distance to a brick as defined by `Domain.distance`; 0 for a local brick."""
         place = self._places.get(number)
         return 0 if place is None or self._standpoint is None else self._standpoint.distance(place.record)
 
     def condition(self, number: BrickId) -> BrickCondition:
-        """What is known of a brick."""
+        """Return the current condition of a brick."""
         place = self._places.get(number)
-        return BrickCondition(Condition.MISSING, "no record names it on this node") if place is None else place.state
+        return BrickCondition(Condition.MISSING, "this node has no record of it") if place is None else place.state
 
     def latency(self, number: BrickId) -> float | None:
-        """Seconds that operations on a brick take of late; None: too few to tell, or it is not here."""
+        """Return a brick's recent latency in seconds; None if it is offline or has too few samples."""
         place = self._places.get(number)
         return None if place is None or place.brick is None else place.health.latency
 
     def verdict(self, number: BrickId) -> Health | None:
-        """What a brick's errors and latency say; None: not judged since it appeared."""
+        """Return a brick's health verdict from errors and latency; None if not assessed since it came online."""
         return self._places[number].verdict
 
     def appearances(self, number: BrickId) -> int:
-        """Rises each time a brick comes, comes back, or is replaced: it is then to be compared with the records."""
+        """Return a counter that rises when the brick is added, returns or is replaced, and needs rechecking."""
         return self._places[number].appearances
 
     def renew(self, number: BrickId) -> None:
-        """A brick has shards that it had not a moment ago: it counts as one that has come back."""
+        """Treat a brick that has just gained shards as if it had come back online."""
         self._appearances += 1
         self._places[number].appearances = self._appearances
         self._announce()
 
     def faults(self, number: BrickId) -> int:
-        """How many operations on a brick have failed or were given up: what it did all the same is not known."""
+        """Return the number of failed or abandoned operations on a brick, whose effects are unknown."""
         return self._places[number].faults
 
     def absence(self, number: BrickId) -> float:
-        """For how many seconds a brick had been away when it came back last; 0: it never was."""
+        """Return how many seconds a brick was offline before it last returned; 0 if it never was."""
         return self._places[number].absence
 
-    # -- Room ----------------------------------------------------------------------------------------------------------
+    # -- Free space ----------------------------------------------------------------------------------------------------
 
     def keep_back(self, device: int, size: int) -> None:
-        """So many bytes of a device are not for shards, beyond its reserve."""
+        """Withhold `size` bytes of a device from shard storage, in addition to its reserve."""
         self._kept_back[device] = size
 
     def rooms(self) -> Mapping[BrickId, BrickSpace]:
-        """The room of all that are here, as it was measured last."""
+        """Return the last measured space of every online brick."""
         left = {number: self._left(place) for number, place in self._places.items() if place.brick is not None}
         return {number: room for number, room in left.items() if room is not None}
 
@@ -219,7 +221,7 @@ class Bricks:
         return room and attrs.evolve(room, free=max(0, room.free - self._kept_back.get(room.device, 0)))
 
     async def measure(self) -> None:
-        """Measure every device now; one that does not answer in time keeps its figures."""
+        """Measure the space of every device. A device that times out keeps its previous values."""
         devices: set[int] = set()
         async with trio.open_nursery() as nursery:
             for place in self._places.values():
@@ -245,10 +247,10 @@ class Bricks:
                 if room is not None and other.room is not None and other.room.device == room.device:
                     other.room = room
 
-    # -- What befalls them ---------------------------------------------------------------------------------------------
+    # -- Operation outcomes --------------------------------------------------------------------------------------------
 
     def report(self, number: BrickId, seconds: float | None, failure: DwError | None) -> None:
-        """Take note of the outcome of an operation on a brick; its time, if it can be compared with others'."""
+        """Record the outcome of a brick operation. Pass `seconds` only if it is comparable across bricks."""
         place = self._places.get(number)
         if place is None:
             return
@@ -258,18 +260,18 @@ class Bricks:
             place.health.observe(trio.current_time(), seconds or 0.0, evidence)
         if isinstance(failure, NoSpace):
             self._fill(place)
-        elif isinstance(failure, BrickFault) and not isinstance(failure, ShardMissing):  # a new brick lacks them all
+        elif isinstance(failure, BrickFault) and not isinstance(failure, ShardMissing):  # normal on a new brick
             place.faults += 1
             self._doubt.set()
 
     def _fill(self, full: _Place) -> None:
-        """Nothing more is put on this device until it has been measured again."""
+        """Mark the brick's device as full until it is measured again."""
         for place in self._places.values():
             if place.room is not None and full.room is not None and place.room.device == full.room.device:
                 place.room = attrs.evolve(place.room, free=0)
 
     def write_is_late(self, number: BrickId, write: object) -> None:
-        """A write was given up while its thread is still in it: nothing new goes there until write_ended()."""
+        """Record an abandoned write that is still running. The brick takes no shards until `write_ended`."""
         place = self._places.get(number)
         if place is not None:
             place.late_writes.add(write)
@@ -277,21 +279,21 @@ class Bricks:
             self._announce()
 
     def write_ended(self, number: BrickId, write: object) -> None:
-        """The thread of a late write has come back; another brick may have taken the place of its own by now."""
+        """Record that a late write has finished. The brick may have been replaced in the meantime."""
         place = self._places.get(number)
         if place is not None and write in place.late_writes:
             place.late_writes.remove(write)
             self._announce()
 
     def is_late(self, number: BrickId) -> bool:
-        """Whether a write that was given up may still touch the brick."""
+        """Return whether an abandoned write may still modify the brick."""
         place = self._places.get(number)
         return place is not None and bool(place.late_writes)
 
-    # -- Looking -------------------------------------------------------------------------------------------------------
+    # -- Probing -------------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Look at every brick, for ever."""
+        """Probe all bricks periodically until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 doubted, self._doubt = self._doubt.is_set(), trio.Event()
@@ -310,7 +312,7 @@ class Bricks:
         return not is_sound or self._looks.is_due(unseen_s, is_near=place.record.node == self._here)
 
     async def inspect(self, number: BrickId) -> bool:
-        """Look at a brick now; whether it is here."""
+        """Probe a brick now and return whether it is online."""
         place = self._places.get(number)
         asked = trio.current_time()
         while place is not None and place.looked < asked:
@@ -323,14 +325,14 @@ class Bricks:
         return place is not None and place.brick is not None
 
     async def _look(self, place: _Place) -> None:
-        """One at a time: whoever asks while there is one waits for it, and looks again if it had begun before."""
+        """Probe a brick, unless a probe is running. `inspect` waits for that one, and repeats it if too old."""
         if place.look is not None or place.hangs:
             return
         began = trio.current_time()
         place.look = ended = trio.Event()
         try:
             await self._look_bounded(place)
-            place.looked = began  # one that was cancelled has seen nothing
+            place.looked = began  # a cancelled probe does not count
         finally:
             place.look = None
             ended.set()
@@ -350,11 +352,11 @@ class Bricks:
             except Refusal as refusal:
                 self._vanish(place, Condition.FOREIGN, str(refusal))
         if allowance.scope.cancelled_caught:
-            self._vanish(place, Condition.FAULTED, f"it has not answered for {_ANSWER_S_MAX:.0f} s")
+            self._vanish(place, Condition.FAULTED, f"it has not responded for {_ANSWER_S_MAX:.0f} s")
 
     async def _in_thread(self, place: _Place, function: Callable[[], _T]) -> _T:
         def perform() -> _T:
-            place.hangs = True  # not before: a call that is cancelled while it waits for a thread never gets one
+            place.hangs = True  # set only here: a call cancelled while queued for a thread never runs
             try:
                 return function()
             finally:
@@ -368,7 +370,8 @@ class Bricks:
         except DwError:
             brick.close()
             raise
-        if place.room is None or place.record.node == self._here:  # others' are measured when room is: a call each
+        # Remote bricks are left to measure(), because each costs an extra call.
+        if place.room is None or place.record.node == self._here:
             place.room = _room_of(brick)
 
     def _judge(self) -> None:
@@ -380,12 +383,12 @@ class Bricks:
             sound = verdict is Verdict.HEALTHY
             self._become(place, Condition.ONLINE if sound else Condition.SUSPECTED, place.verdict.evidence)
             if verdict is Verdict.EJECTED and (before is None or before.verdict is not verdict):
-                self._announce()  # though it stays suspected until that is recorded
+                self._announce()  # it remains suspected until the ejection is recorded
 
     def _appear(self, place: _Place, brick: Brick, room: BrickSpace | None) -> None:
         if place.record.uuid not in {b"", brick.uuid}:
             brick.close()
-            self._vanish(place, Condition.FOREIGN, f"the brick there has uuid {brick.uuid.hex()}: another")
+            self._vanish(place, Condition.FOREIGN, f"a different brick is in its place (uuid {brick.uuid.hex()})")
             return
         place.absence = trio.current_time() - place.state.since
         place.brick = brick
@@ -410,10 +413,10 @@ class Bricks:
         self._announce()
 
     def _list(self, place: _Place) -> None:
-        """Bring online() up to date."""
+        """Update the brick's entry in `online()`."""
         number = place.record.id
         if self._places.get(number) is not place:
-            return  # it was detached while a thread looked at it
+            return  # detached during a probe
         if place.brick is not None and place.record.standing.readable:
             self._online[number] = place.brick
         else:
@@ -441,7 +444,7 @@ def _room_of(brick: Brick) -> BrickSpace | None:
 
 
 def _takes_new(place: _Place) -> bool:
-    """Whether new shards may go there, if there is room."""
+    """Return whether the brick accepts new shards, ignoring free space."""
     return place.state.condition is Condition.ONLINE and place.record.standing.takes_new and not place.late_writes
 
 

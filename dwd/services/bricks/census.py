@@ -1,6 +1,6 @@
-"""What lies on a brick, listed a piece at a time and remembered in eight bytes a shard.
+"""Inventory of the shards on a brick, listed in batches and stored in eight bytes per shard.
 
-A brick of a million shards is common; a set of pairs would take a hundred megabytes for it.
+A brick commonly holds a million shards, for which a set of tuples would need 100 MB.
 """
 
 from array import array
@@ -16,15 +16,15 @@ from dwd.model.ids import SegmentId, ShardIndex
 from dwd.ports import Brick
 from dwd.services.timing.allowance import allowing
 
-_PIECE: Final = 512  # shards listed in one turn of a worker thread
-_PIECE_S_MAX: Final = 30.0  # a disk that works takes less
+_PIECE: Final = 512  # shards listed per worker thread call
+_PIECE_S_MAX: Final = 30.0  # timeout per batch; a working disk needs less
 _BUCKETS: Final = 256
 
 
 async def shards_on(brick: Brick) -> AsyncGenerator[list[tuple[SegmentId, ShardIndex]], None]:
-    """Every shard file of a brick, some at a time; who waits for anything in between closes it.
+    """Yield all shard files of a brick in batches.
 
-    Raises BrickFault, also if the disk hangs.
+    A caller that awaits between batches must close the generator. Raises BrickFault on failure or if the disk hangs.
     """
     listing = brick.list_shards()
     while piece := await _piece_of(brick, listing):
@@ -34,11 +34,11 @@ async def shards_on(brick: Brick) -> AsyncGenerator[list[tuple[SegmentId, ShardI
 async def _piece_of(
     brick: Brick, listing: Iterator[tuple[SegmentId, ShardIndex]]
 ) -> list[tuple[SegmentId, ShardIndex]]:
-    fault: DwError = BrickFault(f"brick {brick.id} has not listed its shards for {_PIECE_S_MAX:.0f} s")
+    fault: DwError = BrickFault(f"brick {brick.id} timed out listing its shards after {_PIECE_S_MAX:.0f} s")
     async with allowing(_PIECE_S_MAX):
         try:
             return await trio.to_thread.run_sync(lambda: list(islice(listing, _PIECE)), abandon_on_cancel=True)
-        except DwError as error:  # raised in here, it would be in a group
+        except DwError as error:  # raising here would wrap it in an exception group
             fault = error
     raise fault
 
@@ -47,8 +47,8 @@ class Census:
     """The shards that a brick holds."""
 
     def __init__(self, before: SegmentId) -> None:
-        self.before = before  # segments from this id on may have been written since: it says nothing of them
-        # The last byte of the id chooses the bucket, so in the bucket its place is free for the index.
+        self.before = before  # segments from this id on may be newer than the listing and are not covered
+        # The low byte of the segment id selects the bucket, so within a bucket that byte stores the shard index.
         self._buckets = [array("Q") for _ in range(_BUCKETS)]
 
     def __contains__(self, shard: tuple[SegmentId, ShardIndex]) -> bool:
@@ -58,19 +58,19 @@ class Census:
         return place < len(bucket) and bucket[place] == packed
 
     def misses(self, segment: SegmentId, index: ShardIndex) -> bool:
-        """Whether a shard that a record names on the brick is probably not there."""
+        """Return whether a shard that should be on the brick is probably missing."""
         return segment < self.before and (segment, index) not in self
 
     def __len__(self) -> int:
         return sum(map(len, self._buckets))
 
     def add(self, segment: SegmentId, index: ShardIndex) -> None:
-        """A shard has come to the brick since it was listed."""
+        """Add a shard that was written to the brick after the listing."""
         if (segment, index) not in self:
             insort(self._buckets[segment % _BUCKETS], _packed(segment, index))
 
     async def take(self, brick: Brick) -> None:
-        """List a brick. Raises BrickFault."""
+        """Fill the inventory by listing the brick. Raises BrickFault."""
         buckets: list[array[int]] = [array("Q") for _ in range(_BUCKETS)]
         async for piece in shards_on(brick):
             for segment, index in piece:

@@ -1,4 +1,4 @@
-"""How a brick is at the moment, as this node sees it; what was made of it is its standing, in its record."""
+"""The current condition of a brick as seen by this node, as opposed to the admin state in its record."""
 
 from enum import StrEnum
 
@@ -7,20 +7,20 @@ import trio
 
 
 class Condition(StrEnum):
-    """What is known of a brick at this moment."""
+    """The observed condition of a brick."""
 
     ONLINE = "online"
-    SUSPECTED = "suspected"  # errors, or slower than its peers: read last, and nothing new is put there
-    MISSING = "missing"  # no such folder, or no superblock in it
-    FAULTED = "faulted"  # it does not answer
-    FOREIGN = "foreign"  # another brick lies in its place
+    SUSPECTED = "suspected"  # failing or slower than its peers: read last, and given no new shards
+    MISSING = "missing"  # the directory or its superblock is absent
+    FAULTED = "faulted"  # not responding
+    FOREIGN = "foreign"  # a different brick is in its place
 
 
 @attrs.frozen
 class BrickCondition:
-    """A condition, why, and since when (trio's clock)."""
+    """A condition with its evidence and start time (on trio's clock)."""
 
     condition: Condition
     evidence: str
-    is_seen: bool = True  # False: nobody has looked yet, so it says nothing against the brick
+    is_seen: bool = True  # False until the first probe; the condition is then no evidence of a fault
     since: float = attrs.field(factory=trio.current_time)

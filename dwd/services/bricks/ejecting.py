@@ -1,7 +1,8 @@
-"""Give up bricks that go on failing: what their errors and latency say becomes their standing.
+"""Automatic ejection of bricks whose errors or latency show that they keep failing.
 
-Rules: a suspected brick is already read last and takes nothing new; ejecting it has its shards moved to others.
-That is not done to more bricks than segments can lose: what looks like so many bad disks is one bad cable.
+A suspected brick is already read last and receives no new shards; ejecting it also moves its shards to other bricks. No
+more bricks are ejected than a segment can lose, because that many simultaneous failures suggest a shared cause such as
+a bad cable.
 """
 
 import logging
@@ -23,7 +24,7 @@ _log = logging.getLogger("dwd")
 
 
 class Ejector:
-    """One task; it acts when the set of bricks changes."""
+    """A task that ejects failing bricks; it wakes whenever the brick set changes."""
 
     def __init__(self, metadata: Metadata, bricks: Bricks, protection: Protection) -> None:
         self._metadata = metadata
@@ -31,7 +32,7 @@ class Ejector:
         self._protection = protection
 
     async def run(self) -> None:
-        """Never returns."""
+        """Eject failing bricks until cancelled."""
         while True:
             changed = self._bricks.changed
             for record in list(self._bricks.records().values()):
@@ -45,21 +46,21 @@ class Ejector:
             return
         if self._unusable() > self._protection.m:
             return
-        _log.warning("brick %d is ejected: %s", record.id, health.evidence)
+        _log.warning("ejecting brick %d: %s", record.id, health.evidence)
         await change_record(self._metadata, lambda: self._ejection(record.id, health.evidence))
         found = self._metadata.state.find_brick(record.id)
         if found is not None and found.id in self._bricks.records():
             self._bricks.update(found)
 
     def _ejection(self, number: BrickId, evidence: str) -> PutBrick | None:
-        """Of a brick that is still in service: what an operator has made of it meanwhile stands."""
+        """Return the command that ejects the brick, or None if an operator has changed its state meanwhile."""
         known = self._metadata.state.find_brick(number)
         if known is None or known.standing is not Standing.ACTIVE:
             return None
         return put(replace(known, standing=Standing.EJECTED, note=evidence))
 
     def _unusable(self) -> int:
-        """Bricks that are not here, or given up, and the suspected ones."""
+        """Return the number of offline, ejected or suspected bricks."""
         return sum(
             record.standing is Standing.EJECTED or self._bricks.condition(number).condition is not Condition.ONLINE
             for number, record in self._bricks.records().items()

@@ -1,7 +1,7 @@
-"""What the bricks in service can hold, those that are merely away too.
+"""The protection modes that the in-service bricks can hold, counting temporarily offline bricks.
 
-Rules: nothing is written at a mode that they cannot hold. A single domain holds any mode, and what it stored while the
-others were away could not be spread when they are back.
+Nothing is written in a mode that these bricks cannot hold. A single failure domain can hold any mode, so data written
+there while the others were offline could otherwise not be spread out when they return.
 """
 
 from collections.abc import Iterable
@@ -14,18 +14,18 @@ from dwd.placement.rendezvous import Candidate, Chooser
 
 
 class InService:
-    """By the records as they are when it is made."""
+    """The in-service bricks, as a snapshot of the records at construction time."""
 
     def __init__(self, wanted: Level, records: Iterable[BrickRecord]) -> None:
         self._records = [record for record in records if record.standing.takes_new]
-        self.level = level_to_spread_over(wanted, (record.domain for record in self._records))  # when all are here
+        self.level = level_to_spread_over(wanted, (record.domain for record in self._records))  # with all online
 
     def holds(self, protection: Protection) -> bool:
-        """Whether a segment fits at full width, so that the loss of any domain leaves enough of it."""
+        """Return whether a full-width segment can be placed so that it survives the loss of any one domain."""
         return self._chooser.holds(protection)
 
     def cap(self, wanted: Protection) -> Protection:
-        """The most of a mode that is to be written."""
+        """Return `wanted`, reduced if necessary to a mode that the bricks can hold."""
         return self._chooser.fitting(wanted) if self._chooser.domains > 1 else wanted
 
     @cached_property

@@ -1,17 +1,18 @@
-"""How often a brick that is here is looked at: looks are half of what an idle cluster does (docs/PERFORMANCE.md).
+"""Probe intervals for online bricks.
 
-Whoever uses a brick finds out by that whether it is gone; so looks matter least while nobody does.
+Probes account for half of the work of an idle cluster. Using a brick also reveals whether it has failed, so probes
+matter least, and are made less often, while no brick is in use.
 """
 
 from typing import Final
 
-_REST_S: Final = 10.0  # for so long no brick was used, came or went: then looks are
-_RARER: Final = 4  # times rarer
-_SLACK_S: Final = 0.5  # looks fall on beats, a second apart
+_REST_S: Final = 10.0  # idle after this long without brick I/O or changes to the set
+_RARER: Final = 4  # factor by which the interval grows when idle
+_SLACK_S: Final = 0.5  # tolerance, because probes run on one-second ticks
 
 
 class LookPeriods:
-    """Of one set of bricks; times are seconds."""
+    """The probe schedule of one brick set. Times are in seconds."""
 
     def __init__(self) -> None:
         self._is_stirred = True
@@ -19,16 +20,16 @@ class LookPeriods:
         self._rests = False
 
     def stir(self) -> None:
-        """A brick was used, came or went."""
+        """Record activity: a brick was used, came online or went offline."""
         self._is_stirred = True
 
     def begin_round(self, now: float) -> None:
-        """Before is_due() is asked of each."""
+        """Start a probe round. Call this before `is_due`."""
         if self._is_stirred:
             self._is_stirred, self._stirred_at = False, now
         self._rests = now - self._stirred_at >= _REST_S
 
     def is_due(self, unseen_s: float, *, is_near: bool) -> bool:
-        """Each second, or each third at another node, where a question costs both some work; at rest less often."""
+        """Return whether a probe is due: every second, or every third for a remote brick; less often if idle."""
         period_s = (1 if is_near else 3) * (_RARER if self._rests else 1)
         return period_s == 1 or unseen_s >= period_s - _SLACK_S

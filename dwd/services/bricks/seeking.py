@@ -1,6 +1,7 @@
-"""Look for bricks that count as away, before anything is decided for want of them.
+"""On-demand probing of offline bricks, before a decision is based on their absence.
 
-They are looked for each second anyway. But in a rolling restart the next node goes as soon as the last one is back.
+Offline bricks are probed every second anyway, but in a rolling restart the next node stops as soon as the previous one
+is back.
 """
 
 from collections.abc import Collection, Iterable
@@ -12,25 +13,25 @@ from dwd.model.ids import BrickId
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.timing.allowance import allowing
 
-# A machine that is gone does not even refuse. A write has other bricks to go to; a read has none, and waits.
+# A dead machine does not even refuse connections. A write can use other bricks; a read cannot, and waits.
 _WRITE_WAITS_S: Final = 1.0
-_Lack: TypeAlias = tuple[BrickId, int, bool]  # its last appearance, and whether it counts as away
+_Lack: TypeAlias = tuple[BrickId, int, bool]  # brick, its last appearance, and whether it is offline
 
 
 async def seek(bricks: Bricks, numbers: Iterable[BrickId]) -> None:
-    """Look at these side by side; those that answer are online afterwards. Bricks bounds each look."""
+    """Probe the given bricks concurrently; those that respond come online. `Bricks` applies the timeout."""
     async with trio.open_nursery() as nursery:
         for number in numbers:
             nursery.start_soon(bricks.inspect, number)
 
 
 async def confirm(bricks: Bricks, *, but: Collection[BrickId] = ()) -> None:
-    """Look at those that count as here, before something is let go for their sake: the last look may be seconds old."""
+    """Probe the online bricks before giving anything up in reliance on them; the last probe may be stale."""
     await seek(bricks, [number for number in bricks.online() if number not in but])
 
 
 class FarSeeker:
-    """For writes, which must not each wait for a node that stays away."""
+    """Reprobing of remote bricks for writes, so that not every write waits for a node that stays offline."""
 
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
@@ -38,7 +39,7 @@ class FarSeeker:
         self._seeking = trio.Lock()
 
     async def seek(self, failed: set[BrickId]) -> None:
-        """Look for those of other nodes that are away, if one has gone, or `failed`, since this was last done."""
+        """Probe the offline remote bricks if one has gone offline or is newly in `failed` since the last call."""
         if self._lacking(failed) <= self._sought:
             return
         async with self._seeking:
@@ -49,7 +50,7 @@ class FarSeeker:
                 self._sought = lacking
 
     def _lacking(self, failed: set[BrickId]) -> set[_Lack]:
-        """One that came and went between two writes has gone anew."""
+        """Return the offline or failed remote bricks. One that returned and failed again is a new entry."""
         bricks = self._bricks
         away = bricks.records().keys() - bricks.online().keys()
         return {(one, bricks.appearances(one), one in away) for one in away | failed if bricks.distance(one)}

@@ -1,4 +1,4 @@
-"""How far bricks are from where this node stands."""
+"""Topological distance from this node to bricks."""
 
 import functools
 from typing import Final
@@ -9,18 +9,18 @@ from dwd.model.ids import NodeId
 from dwd.model.topology import Domain, parse_domain
 from dwd.namespace.records import BrickRecord
 
-_DISTANCES_CACHED_MAX: Final = 1024  # sheds the least recently used
+_DISTANCES_CACHED_MAX: Final = 1024  # LRU cache size
 
 
 @attrs.frozen
 class Standpoint:
-    """A node, and its place."""
+    """A node and its location in the topology."""
 
     node: NodeId
     place: Domain
 
     def distance(self, brick: BrickRecord) -> int:
-        """As Domain.distance has it; a brick of this node itself is at 0."""
+        """Return the distance to a brick as defined by `Domain.distance`; 0 for a local brick."""
         return 0 if brick.node == self.node else max(1, _apart(brick.domain, self.place))
 
 

@@ -1,1 +1,1 @@
-"""Nodes that join, leave, and trust each other."""
+"""Cluster membership and trust: joining, removing nodes and CA rotation."""

@@ -1,8 +1,8 @@
-"""Each node does what the authority's record says: takes both, shows a certificate of the new one, takes only that.
+"""The per-node side of CA rotation: trust both CAs, present a new certificate, then trust only the new CA.
 
-Rules: it looks at the start, and whenever the record changes; what a crash leaves half done the next look finishes.
-What it does rests on a fresh read: by an old record, as a node may have it that has just started, it would go back, and
-not be able to talk to anybody who has gone on.
+The node checks the CA record at startup and whenever it changes; the next check completes any step that a crash
+interrupted. Every step is based on a fresh read. Acting on a stale record, as a newly started node may have, would
+revert the node and cut it off from peers that have moved on.
 """
 
 import logging
@@ -17,12 +17,12 @@ from dwd.services.cluster.rotation_plan import Rotation, Step, plan_following
 from dwd.services.metadata.metadata import Metadata
 
 _log = logging.getLogger("dwd")
-_STEPS_MAX: Final = 2 * len(Step)  # of one look: then something does not take effect
+_STEPS_MAX: Final = 2 * len(Step)  # per pass; more means that a step has no effect
 _AGAIN_S: Final = 2.0
 
 
 class AuthorityFollowing:
-    """One task of each node of a cluster."""
+    """A task on every cluster node that keeps its certificates in line with the CA record."""
 
     def __init__(self, metadata: Metadata, own: OwnAuthority) -> None:
         self._metadata = metadata
@@ -30,11 +30,11 @@ class AuthorityFollowing:
         self._changed = trio.Event()
 
     def changed(self) -> None:
-        """The record says something else."""
+        """Signal that the CA record has changed."""
         self._changed.set()
 
     async def run(self) -> None:
-        """For ever."""
+        """Follow the CA record until cancelled."""
         while True:
             self._changed = trio.Event()
             patience = _AGAIN_S
@@ -42,12 +42,12 @@ class AuthorityFollowing:
                 if await self.follow():
                     patience = float("inf")
             except DwError as failure:
-                _log.warning("the change of the cluster's authority cannot be followed now: %s", failure)
+                _log.warning("cannot apply the CA rotation on this node yet: %s", failure)
             with trio.move_on_after(patience):
                 await self._changed.wait()
 
     async def follow(self) -> bool:
-        """Do all that there is to do; whether that was all. Raises DwError: it cannot be done now."""
+        """Perform pending rotation steps and return whether none remain. Raises DwError if a step fails."""
         for _ in range(_STEPS_MAX):
             record = self._metadata.state.authority()
             if record is None or await self._next(record) is None:

@@ -1,7 +1,8 @@
-"""Sessions of nodes that are away: they stay, and after a grace hold no orphans, so that none is held for ever.
+"""Sessions of offline nodes, which stay open but stop holding orphans after a grace period.
 
-Rules: a node that is there gives up its own mounts itself. No session is given up because its node is away, for what it
-asked for must still happen once, and its mount goes on when the node is back; it ends with its node.
+The grace period ensures that no orphan is held forever. An online node expires its own mounts. A session is never
+closed merely because its node is offline: its requests must still execute exactly once, and the mount resumes when the
+node returns. The session is closed when its node is removed.
 """
 
 import math
@@ -16,12 +17,12 @@ from dwd.services.files.reaping import holding_nodes
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.timing.beats import next_beat
 
-_GRACE_S: Final = 90.0  # more than the grace of a mount whose node is there
+_GRACE_S: Final = 90.0  # longer than the grace period of a mount on an online node
 _LOOK_S: Final = 2.0
 
 
 class AwaySessions:
-    """One task of the leader."""
+    """A leader task that tracks the sessions of offline nodes and closes those of removed nodes."""
 
     def __init__(self, node: NodeId, metadata: Metadata, silence_s: Callable[[NodeId], float]) -> None:
         self._node = node
@@ -30,13 +31,13 @@ class AwaySessions:
         self._leads_since = math.inf
 
     def holding(self) -> set[NodeId]:
-        """The nodes that an orphan waits for."""
-        patience = trio.current_time() - self._leads_since  # a new leader has heard of nobody yet
+        """Return the nodes that must release an orphan before it can be deleted."""
+        patience = trio.current_time() - self._leads_since  # a new leader has not heard from any node yet
         nodes = holding_nodes(self._metadata.state)
         return {node for node in nodes if node == self._node or min(patience, self._silence_s(node)) <= _GRACE_S}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Close the sessions of removed nodes until cancelled."""
         self._leads_since = trio.current_time()
         try:
             while True:

@@ -1,7 +1,7 @@
-"""Whether this machine's clock agrees with that of the node that leads: an alarm, for nothing but times depends on it.
+"""Detection of clock skew between this node and the leader. It only warns: skew affects only timestamps.
 
-Every command carries its leader's time. What was held up on its way is late, so a lag counts only when it is far beyond
-what anything is held up.
+Every command carries the leader's time. A command delayed in transit looks like skew, so the threshold is far above any
+expected delay.
 """
 
 from typing import Final
@@ -15,21 +15,21 @@ _APART_NS_MAX: Final = 60 * NS_PER_S
 
 
 class ClockWatch:
-    """Told of every command that is applied while it runs."""
+    """An observer of applied commands that compares their timestamps with the local clock."""
 
     def __init__(self, clock: WallClock) -> None:
         self._clock = clock
-        self._ahead = 0  # ns that the last command was ahead of our clock
+        self._ahead = 0  # nanoseconds by which the last command was ahead of the local clock
 
     def applied(self, command: Command, _: Outcome) -> None:
-        """Compare."""
+        """Compare the command's timestamp with the local clock."""
         self._ahead = command.time - self._clock.now_ns()
 
     def problems(self) -> tuple[str, ...]:
-        """What is to be said of it."""
+        """Return a warning if the skew exceeds the threshold."""
         if abs(self._ahead) <= _APART_NS_MAX:
             return ()
         how = "behind" if self._ahead > 0 else "ahead of"
         apart = abs(self._ahead) // NS_PER_S
-        said = f"this machine's clock is {apart} s {how} that of the node that leads: set both by NTP"
-        return (f"{said}; nothing is lost by it, but files get wrong times",)
+        said = f"this machine's clock is {apart} s {how} the leader's: synchronize both with NTP"
+        return (f"{said}; no data is at risk, but files get wrong timestamps",)

@@ -1,7 +1,7 @@
-"""How a cluster grows: tokens, nodes that join with them, and each node's own record.
+"""Cluster growth: join tokens, admission of new nodes, and each node's own record.
 
-Rules: what an operator or a joining node sent is checked before it is logged. A token is told once: the state keeps a
-hash. A node that lost the answer to its joining asks again with the same key, and gets the same id.
+Input from an operator or a joining node is validated before it is logged. A token is shown only once; the state stores
+its hash. A node that lost the reply to its join request retries with the same key and gets the same id.
 """
 
 import errno
@@ -44,17 +44,17 @@ from dwd.wire.reports_cluster import TokenReport
 
 TOKEN_S_MAX: Final = 30 * 86_400
 _TOKEN_ADDRESSES_MAX: Final = 8
-_LIFE_OFF_MAX: Final = 0.1  # the share of a token's life by which clocks may make it longer or shorter
+_LIFE_OFF_MAX: Final = 0.1  # fraction by which clock skew may lengthen or shorten a token's lifetime
 _NEVER_MADE: Final = (
-    "this cluster has no such token: it was never made here, has expired, or is void since the authority was changed"
+    "this cluster has no such token: it was not created here, has expired, or was invalidated by a CA rotation"
 )
 _EXPIRED: Final = "the token has expired"
-_ROTATING: Final = "the cluster's authority is being changed (`dwd ca status`), and tokens of before are void"
+_ROTATING: Final = "a CA rotation is in progress (`dwd ca status`), and earlier tokens are invalid"
 
 
 @attrs.define(eq=False)
 class Cluster:
-    """On every node; what it changes goes through the log."""
+    """The join and token service of a node. All changes go through the log."""
 
     identity: VolumeIdentity
     metadata: Metadata
@@ -64,32 +64,32 @@ class Cluster:
     lives: TokenLives = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        """No token is measured yet."""
+        """Start tracking token lifetimes."""
         self.lives = TokenLives(self.metadata.state)
 
-    # ---- who belongs to it ----
+    # ---- members ----
 
     def addresses(self) -> dict[NodeId, str]:
-        """Where each node is that was not removed."""
+        """Return the address of every node that has not been removed."""
         return {node.id: node.address for node in self.metadata.state.nodes() if node.is_present}
 
     async def announce(self, settings: NodeSettings) -> None:
-        """Have this node's record say what it was told: at the start, and when it begins to listen.
+        """Update this node's record from its settings. Called at startup and when the node starts listening.
 
         Raises:
-            NameTaken: another node has its name.
-            NotAMember: it was removed.
+            NameTaken: another node has the same name.
+            NotAMember: this node was removed.
         """
         try:
             await change_record(self.metadata, lambda: self._announcement(settings))
         except NamespaceRefusal as refusal:
             if refusal.number == errno.EEXIST and node_named(self.metadata.state, settings.name) is not None:
-                raise NameTaken(f"another node of this cluster is called {settings.name!r}") from refusal
+                raise NameTaken(f"another node of this cluster is already named {settings.name!r}") from refusal
             raise
         await self.metadata.barrier()
 
     def _announcement(self, settings: NodeSettings) -> PutNode | None:
-        """What is new of this node; how it stands is not for it to say."""
+        """Return the command that updates this node's record, or None. The admin state is left unchanged."""
         own = self.identity.node
         known = self.metadata.state.find_node(own)
         if known is not None and not known.is_present:
@@ -104,15 +104,15 @@ class Cluster:
     # ---- tokens ----
 
     async def create_token(self, listen: str, expires_s: float) -> TokenReport:
-        """Let one more node join. A node that never listened begins to.
+        """Create a token that lets one node join. Start listening for peers if this node does not yet.
 
         Raises:
-            BadConfig: it cannot listen there, or listens elsewhere; or the time is none.
-            DataBusy: the port is taken.
-            Overloaded: too many tokens wait to be used.
+            BadConfig: the node cannot listen on the address or already listens on another, or the lifetime is invalid.
+            DataBusy: the port is in use.
+            Overloaded: there are too many unused tokens, or a CA rotation is in progress.
         """
         if not 0 < expires_s <= TOKEN_S_MAX:
-            raise BadConfig(f"a token is good for 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
+            raise BadConfig(f"a token's lifetime must be 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
         if listen:
             parse_address(listen)
         began = self.listening.address is None
@@ -121,8 +121,8 @@ class Cluster:
             secret, expires = await make_token(self.metadata, self.clock, TokenKind.NODE, expires_s)
         except NamespaceRefusal as refusal:
             if refusal.number == errno.EKEYREJECTED:
-                raise Overloaded(f"{_ROTATING}: make one when that is done") from refusal
-            raise Overloaded("too many tokens wait to be used: use them, or wait until some expire") from refusal
+                raise Overloaded(f"{_ROTATING}: create a token when the rotation has finished") from refusal
+            raise Overloaded("too many unused tokens: use them, or wait until some expire") from refusal
         await self.metadata.barrier()
         token = JoinToken(
             self.identity.volume, self.listening.issuer.fingerprint, secret, tuple(self._who_takes_in(address))
@@ -132,7 +132,7 @@ class Cluster:
         )
 
     def _who_takes_in(self, own: str) -> Iterator[str]:
-        """Where to ask for admission: here first; a witness admits nobody."""
+        """Yield the addresses at which a node can join, this node's first. Witnesses cannot admit nodes."""
         nodes = [node for node in self.metadata.state.nodes() if node.is_present]
         if not any(node.id == self.identity.node and node.witness for node in nodes):
             yield own
@@ -144,22 +144,22 @@ class Cluster:
         if now is None:
             return await self.listening.begin(listen or None)
         if listen and listen != now:
-            raise BadConfig(f"this node is at {now} already; others know it there")
+            raise BadConfig(f"this node already listens on {now}, and other nodes use that address")
         return now
 
     # ---- joining ----
 
     async def join(self, request: JoinRequest) -> JoinAccepted:
-        """Take a node in.
+        """Admit a node to the cluster.
 
         Raises:
-            BadToken, NameTaken, BadConfig, BadRequest, Overloaded: it may not join; nothing changed.
-            NotPermitted, Unreachable: it is to ask another node.
+            BadToken, NameTaken, BadConfig, BadRequest, Overloaded: the node may not join; nothing was changed.
+            NotPermitted, Unreachable: the joining node should try another member.
         """
         _check_joiner(request)
         issuer = self.listening.issuer
         if not issuer.ca_key:
-            raise NotPermitted("this node is a witness, and takes nobody in: ask another")
+            raise NotPermitted("this node is a witness and cannot admit nodes: join through another node")
         hashed, key = token_hash(request.secret), issuer.key_of(request.csr)
         await self._look_for_token(hashed)
         if self.lives.is_over(hashed):
@@ -186,36 +186,38 @@ class Cluster:
         )
 
     async def _check_use_for_witness(self, name: str) -> None:
-        """One that the group would not take in would wait, and nobody would know why. Raises BadConfig, Unreachable."""
+        """Reject a witness that the group would leave waiting indefinitely. Raises BadConfig, Unreachable."""
         await self.metadata.refresh()
         staying = [node for node in self.metadata.state.nodes() if node.standing < NodeStanding.LEAVING]
         full = sum(not node.witness for node in staying)
-        there = sum(node.witness and node.name != name for node in staying)  # it may ask for the second time
+        there = sum(node.witness and node.name != name for node in staying)  # the request may be a retry
         if not takes_witness(full, there):
             raise BadConfig(
-                f"a cluster needs more full nodes than witnesses, and this one would have {full} and {there + 1}: join "
-                "a full node first, or remove a witness that is lost (`dwd node remove`); the token is still good"
+                f"a cluster needs more full nodes than witnesses, and this one would have {full} and {there + 1}: "
+                "join a full node first, or remove a lost witness (`dwd node remove`); the token is still valid"
             )
 
     async def _look_for_token(self, hashed: bytes) -> None:
-        """Anybody may guess at secrets: no guess gets into the log, which has room for what members ask.
+        """Check that the token exists, so that guessed secrets never consume space in the log.
 
-        A token that was made a moment ago may not be known here yet. Raises BadToken, Unreachable, Overloaded.
+        A token created a moment ago may not have reached this node yet. Raises BadToken, Unreachable, Overloaded.
         """
         state = self.metadata.state
         if state.find_token(hashed) is None:
             await self.metadata.refresh()
             if is_rotating(state):
-                raise BadToken(f"{_ROTATING}: make a new one when that is done")
+                raise BadToken(f"{_ROTATING}: create a new token when the rotation has finished")
             if state.find_token(hashed) is None:
                 raise BadToken(_NEVER_MADE)
 
 
 async def make_token(metadata: Metadata, clock: WallClock, kind: TokenKind, life_s: float) -> tuple[bytes, int]:
-    """Its secret, and when it expires: by the leader's clock, which is known here once that has logged something.
+    """Create a token and return its secret and expiry time.
+
+    The expiry is on the leader's clock, which this node learns once the leader has logged a command.
 
     Raises:
-        NamespaceRefusal: none can be made now.
+        NamespaceRefusal: no token can be created now.
     """
     life_ns = round(life_s * NS_PER_S)
 
@@ -227,30 +229,34 @@ async def make_token(metadata: Metadata, clock: WallClock, kind: TokenKind, life
     now = clock.now_ns()
     made = await put(now)
     logged = metadata.state.logged
-    return made if abs(logged - now) <= life_ns * _LIFE_OFF_MAX else await put(logged)  # nobody is told the first
+    # The first token is never disclosed if it is replaced.
+    return made if abs(logged - now) <= life_ns * _LIFE_OFF_MAX else await put(logged)
 
 
 def _check_joiner(request: JoinRequest) -> None:
     check_node_name(request.name)
     if parse_address(request.address).is_anywhere:
-        raise BadConfig(f"address {request.address!r}: other nodes must be able to dial it; name the machine's own")
+        raise BadConfig(
+            f"address {request.address!r} is a wildcard that other nodes cannot connect to: use this machine's own "
+            "address"
+        )
     Labels(request.region, request.zone, request.rack).domain(request.name)
     if len(request.secret) != SECRET_BYTES:
-        raise BadRequest(f"the secret of a token has {SECRET_BYTES} bytes")
+        raise BadRequest(f"a token's secret must be {SECRET_BYTES} bytes long")
 
 
 def _declined(refusal: NamespaceRefusal, request: JoinRequest) -> Refusal:
-    """What the namespace's errno means here."""
+    """Translate the state machine's errno into a join error."""
     match refusal.number:
         case errno.ENOENT:
             return BadToken(_NEVER_MADE)
         case errno.EKEYREJECTED:
-            return BadToken(f"{_ROTATING}: make a new one when that is done")
+            return BadToken(f"{_ROTATING}: create a new token when the rotation has finished")
         case errno.ETIME:
             return BadToken(_EXPIRED)
         case errno.EALREADY:
-            return BadToken("the token was used before: each lets one node in")
+            return BadToken("the token has already been used: each token admits one node")
         case errno.EEXIST:
-            return NameTaken(f"another node of this cluster is called {request.name!r}")
+            return NameTaken(f"another node of this cluster is already named {request.name!r}")
         case _:
-            return Overloaded("the cluster has as many nodes as it can have")
+            return Overloaded("the cluster has reached the maximum number of nodes")

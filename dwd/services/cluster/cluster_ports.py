@@ -1,4 +1,4 @@
-"""What the services of a cluster's membership need of consensus, of links, and of the node that they run in."""
+"""Interfaces through which the membership services use consensus, peer connections and the local node."""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -13,108 +13,108 @@ from dwd.wire.peer_messages import AuthorityStanding
 
 
 class RaftGroup(Protocol):
-    """The group, as dwd.services.consensus.consensus has it."""
+    """The Raft group, as implemented by `dwd.services.consensus.consensus`."""
 
     @property
     def node_id(self) -> NodeId:
-        """This node."""
+        """The id of this node."""
 
     @property
     def term(self) -> Term:
-        """The latest that it knows."""
+        """The latest term known to this node."""
 
     @property
     def leader(self) -> NodeId:
-        """Who leads; 0: nobody that it knows."""
+        """The current leader, or 0 if unknown."""
 
     @property
     def leads(self) -> bool:
-        """Whether it does itself, and its state is current."""
+        """Whether this node is the leader and its state is up to date."""
 
     @property
     def members(self) -> Configuration:
-        """By the last word in its log."""
+        """The latest configuration in this node's log."""
 
     @property
     def members_settled(self) -> bool:
-        """Whether that is committed, and no change is under way."""
+        """Whether that configuration is committed and no change is in progress."""
 
     @property
     def committed(self) -> LogIndex:
-        """Up to here everything counts, as far as it knows."""
+        """The highest log index known to be committed."""
 
     @property
     def applied(self) -> LogIndex:
-        """Up to here its state has everything."""
+        """The highest log index applied to the state."""
 
     @property
     def changed(self) -> trio.Event:
-        """Set, and replaced, when any of these changes."""
+        """An event that is set and replaced whenever any of these properties changes."""
 
     def lag(self, node: NodeId) -> int | None:
-        """Entries that a member lacks; None: this node does not lead, or it is no member."""
+        """Return how many entries a member lags; None if it is not a member or this node is not the leader."""
 
     def has_caught_up(self, node: NodeId) -> bool:
-        """Whether a member is known to have an entry of this leader's term; one that has not may have no vote."""
+        """Return whether a member is known to hold an entry of the current term. If not, it may lack a vote."""
 
     def silence_s(self, node: NodeId) -> float:
-        """How long nothing was heard of a member. A leader hears from all of them all the time."""
+        """Return the seconds since a member was last heard from. The leader hears from all continuously."""
 
     def change(self, changes: Sequence[MemberChange]) -> object:
-        """Begin a change of members. Raises NotLeader, Overloaded, BadRequest, NotSafe."""
+        """Start a membership change. Raises NotLeader, Overloaded, BadRequest, NotSafe."""
 
     def transfer(self, node: NodeId) -> None:
-        """Begin to hand the lead over. Raises NotLeader, BadRequest."""
+        """Start a leadership transfer. Raises NotLeader, BadRequest."""
 
 
 class Reach(Protocol):
-    """Who can be talked to at the moment."""
+    """The current reachability of other nodes."""
 
     def is_heard(self, node: NodeId) -> bool:
-        """Whether a link to it stands; of this node itself: yes. One that hangs may keep its links."""
+        """Return whether a node is connected; always true for this node. A hung node may stay connected."""
 
 
 class OwnAuthority(Protocol):
-    """What of this node has to do with the cluster's authority. An authority is known by its fingerprint."""
+    """This node's certificate authority (CA) material. CAs are identified by fingerprint."""
 
     def fingerprint(self, certificate: bytes) -> bytes:
-        """Of an authority's certificate (PEM). Raises CorruptIdentity."""
+        """Return the fingerprint of a CA certificate (PEM). Raises CorruptIdentity."""
 
     async def standing(self) -> AuthorityStanding:
-        """Which authorities this node takes, shows and holds. Raises CorruptIdentity."""
+        """Return which CAs this node trusts, presents and holds. Raises CorruptIdentity."""
 
     async def make(self) -> tuple[bytes, bytes]:
-        """A new authority, kept here, durably: certificate and key (PEM). Raises StoreFailed."""
+        """Create and durably store a new CA, and return its certificate and key (PEM). Raises StoreFailed."""
 
     async def key_of(self, certificate: bytes) -> bytes:
-        """The key (PEM) of an authority, if it is here; else nothing. Raises CorruptIdentity."""
+        """Return a CA's key (PEM), or empty bytes if this node does not have it. Raises CorruptIdentity."""
 
     async def do(self, step: Step, certificate: bytes) -> None:
-        """What comes next in the change to an authority (PEM). Raises DwError: it cannot be done now."""
+        """Perform one step of the rotation to the given CA (PEM). Raises DwError if it cannot be done now."""
 
 
 class Listening(Protocol):
-    """The port on which this node waits for the others."""
+    """The listener on which this node accepts peer connections."""
 
     @property
     def address(self) -> str | None:
-        """Where the others find it; None: it does not listen."""
+        """The address at which peers reach this node, or None if it is not listening."""
 
     @property
     def issuer(self) -> CertificateIssuer:
-        """The cluster's authority. Only of a node that listens."""
+        """The cluster's certificate issuer. Available only while listening."""
 
     @property
     def authorities(self) -> bytes:
-        """The certificates (PEM) of all authorities that count here: two, while one takes the other's place."""
+        """The certificates (PEM) of all trusted CAs; two during a rotation."""
 
     @property
     def own_authority(self) -> OwnAuthority:
-        """What of this node has to do with it. Only of a node that listens."""
+        """This node's CA material. Available only while listening."""
 
     async def begin(self, listen: str | None) -> str:
-        """Make this node one that others can join, for good; returns its address. None: choose a free port.
+        """Permanently enable listening so that nodes can join, and return the address. None picks a free port.
 
         Raises:
-            BadConfig, DataBusy: it cannot listen there.
+            BadConfig, DataBusy: the node cannot listen on that address.
         """

@@ -1,8 +1,8 @@
-"""The leader makes the group follow the nodes' records: learners, voters, those who leave, and who should not lead.
+"""Reconciliation of Raft membership and leadership with the node records.
 
-Rules: it runs on the leader, one change at a time; what a leader leaves half-way the next one finishes, for all that is
-wanted stands in the records. A change that is refused is tried again, and said. A leader that does not stand
-where the lead is wanted hands over when a node there has been fit for a while: one that comes and goes gets nothing.
+The leader makes one change at a time. The desired state is entirely in the records, so the next leader completes
+whatever was interrupted. A refused change is reported and retried. A leader outside the preferred area transfers
+leadership only after a node in that area has been eligible for a while, so a flapping node is never chosen.
 """
 
 import logging
@@ -29,19 +29,19 @@ from dwd.services.timing.beats import until_next_beat
 _log = logging.getLogger(__name__)
 _WORDS: Final = {
     ChangeKind.LEARNER: "joins",
-    ChangeKind.VOTER: "is to vote",
+    ChangeKind.VOTER: "becomes a voter",
     ChangeKind.WITNESS: "joins as a witness",
     ChangeKind.REMOVE: "leaves",
 }
 _IDLE_S: Final = 1.0
-_BUSY_S: Final = 0.1  # between looks at a learner that catches up, or at a change under way
-_HAND_OVER_S_MAX: Final = 5.0  # then it is asked again
-_FIT_S: Final = 10.0  # also between two attempts: changes wait during each
-_STEP_DOWN_S_MAX: Final = 1.2  # two election time-outs: by then the others have elected somebody themselves
+_BUSY_S: Final = 0.1  # poll interval while a learner catches up or a change is in progress
+_HAND_OVER_S_MAX: Final = 5.0  # timeout after which the transfer is retried
+_FIT_S: Final = 10.0  # also the minimum time between transfers, each of which stalls changes
+_STEP_DOWN_S_MAX: Final = 1.2  # two election timeouts, by which time the others have elected a leader anyway
 
 
 class Membership:
-    """One task of the node that leads."""
+    """The leader task that applies membership changes."""
 
     def __init__(
         self,
@@ -51,23 +51,27 @@ class Membership:
         before_growing: Callable[[], Awaitable[None]],
         lead_in: Area = EVERYWHERE,
     ) -> None:
-        """`before_growing` is awaited before the first other node becomes a member: nobody may cache alone any more."""
+        """Initialize the task.
+
+        `before_growing` is awaited before the first other node becomes a member, after which no mount may cache as if
+        it were alone.
+        """
         self._group = group
         self._reach = reach
         self._metadata = metadata
         self._before_growing = before_growing
         self._lead_in = lead_in
-        self._unfit_at = 0.0  # when there was last no node to prefer
+        self._unfit_at = 0.0  # the last time there was no eligible preferred node
         self._wake = trio.Event()
-        self.stepped = trio.Event()  # set, and replaced, when something may have been done
-        self.problem = ""  # what stands in the way
+        self.stepped = trio.Event()  # set and replaced after every step
+        self.problem = ""  # why the membership cannot be changed, if anything blocks it
 
     def wake(self) -> None:
-        """A record has changed."""
+        """Signal that a node record has changed."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Until cancelled: this node leads no more."""
+        """Apply membership changes until cancelled at the end of this node's leadership."""
         self._unfit_at = trio.current_time()
         while True:
             self._wake = trio.Event()
@@ -81,13 +85,13 @@ class Membership:
         try:
             busy = await self.step()
         except Refusal as refusal:
-            self.problem = f"the group's members cannot be changed now: {refusal}"
+            self.problem = f"the cluster membership cannot be changed now: {refusal}"
             return True
         self.problem = ""
         return busy
 
     async def step(self) -> bool:
-        """Do what is next; whether more is to be expected soon. Raises Refusal: not now."""
+        """Perform the next step and return whether more are expected soon. Raises Refusal if it must wait."""
         group = self._group
         if not (group.leads and group.members_settled):
             return True
@@ -98,7 +102,7 @@ class Membership:
             if step.grows:
                 await self._before_growing()
             group.change(step.changes)
-            _log.info("members: %s", ", ".join(f"node {one.node} {_WORDS[one.kind]}" for one in step.changes))
+            _log.info("membership change: %s", ", ".join(f"node {one.node} {_WORDS[one.kind]}" for one in step.changes))
         elif not step.gone and self._lead_in != EVERYWHERE:
             await self._prefer()
         for node in step.gone:
@@ -116,7 +120,11 @@ class Membership:
         if heir is None:
             self._unfit_at = now
         elif now - self._unfit_at >= _FIT_S:
-            _log.info("node %d is to lead: it stands in %s", heir, "/".join(self._lead_in.labels))
+            _log.info(
+                "transferring leadership to node %d, which is in the preferred area %s",
+                heir,
+                "/".join(self._lead_in.labels),
+            )
             await self._hand_over(heir)
             self._unfit_at = trio.current_time()
 
@@ -127,7 +135,7 @@ class Membership:
                 await self._group.changed.wait()
 
     async def step_down(self) -> None:
-        """Let another lead, if one can: this node is about to stop, and nobody should have to find that out."""
+        """Transfer leadership before shutdown, if possible, so that peers need not wait for a timeout."""
         group = self._group
         known = {node.id: node for node in self._metadata.state.nodes()}
         heir = find_heir(known, group.members, seen_from(group, self._reach)) if group.leads else None
@@ -137,10 +145,10 @@ class Membership:
             group.transfer(heir)
             while group.leader != heir:
                 await group.changed.wait()
-            _log.info("node %d leads now", heir)
+            _log.info("node %d is now the leader", heir)
 
     async def _remove(self, node: NodeRecord) -> None:
-        """It is out of the group: forget its bricks and its session, and then say so."""
+        """Remove the bricks and session of a node that has left the group, then mark it as removed."""
         state = self._metadata.state
         for brick in list(state.bricks()):
             if brick.node == node.id and brick.standing is not Standing.REMOVED:
@@ -153,6 +161,6 @@ class Membership:
 
 
 def with_standing(node: NodeRecord, standing: NodeStanding) -> PutNode:
-    """The command that says how a node stands, of which this is the record."""
+    """Return the command that sets the admin state of a node."""
     place = (node.address, node.region, node.zone, node.rack)
     return PutNode(node.id, node.name, *place, standing, node.witness, node.changed)

@@ -1,8 +1,9 @@
-"""The next step from the group as it is to the nodes as their records say: pure.
+"""Pure planning of the next step from the current Raft membership toward the node records.
 
-Rules: a node gets the log before it gets a vote. One that leaves goes in the same change in which another comes, where
-there is one, so that nothing is less protected in between. Who is to go, or is drained, does not lead if another can. A
-witness comes when there are two full voters: with one it could stop everything and save nothing.
+- A node receives the log before it becomes a voter.
+- If one node leaves while another joins, both happen in one change, so fault tolerance does not drop in between.
+- A leaving or drained node is not the leader if another node can be.
+- A witness is added only once there are two full voters. With one, it could block all progress and add no protection.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -16,37 +17,37 @@ from dwd.namespace.records import NodeRecord
 from dwd.raft.configuration import ChangeKind, Configuration, MemberChange
 from dwd.services.cluster.cluster_ports import RaftGroup, Reach
 
-SILENCE_S_MAX: Final = 2.0  # of a member, to its leader, which asks it several times a second
-PROMOTE_LAG_MAX: Final = 256  # entries; one that lacks more would hold up what counts
+SILENCE_S_MAX: Final = 2.0  # a member silent for longer is unresponsive; heartbeats go out several times a second
+PROMOTE_LAG_MAX: Final = 256  # entries; a voter that lags more would delay commits
 
 
 @attrs.frozen
 class Seen:
-    """What the leader knows of the members."""
+    """The leader's view of the members."""
 
     leader: NodeId
     lag: Callable[[NodeId], int | None]
-    answers: Callable[[NodeId], bool]  # a member, at this moment
-    is_linked: Callable[[NodeId], bool]  # any node
+    answers: Callable[[NodeId], bool]  # whether a member currently responds
+    is_linked: Callable[[NodeId], bool]  # whether a node, member or not, is connected
 
 
 def seen_from(group: RaftGroup, reach: Reach) -> Seen:
-    """What a leader sees at this moment."""
+    """Return the leader's current view of the members."""
     return Seen(group.node_id, group.lag, lambda id_: group.silence_s(id_) <= SILENCE_S_MAX, reach.is_heard)
 
 
 @attrs.frozen
 class Step:
-    """What is to be done; nothing, if nothing is said."""
+    """One membership step. The default value means that there is nothing to do."""
 
     changes: tuple[MemberChange, ...] = ()
-    grows: bool = False  # a node comes that was no member
+    grows: bool = False  # the step adds a new member
     hand_over_to: NodeId | None = None
-    gone: tuple[NodeRecord, ...] = ()  # they left the group: they are to be removed
+    gone: tuple[NodeRecord, ...] = ()  # nodes that have left the group and must be marked as removed
 
 
 def plan_step(nodes: Iterable[NodeRecord], members: Configuration, seen: Seen) -> Step:
-    """The first thing to do, or all that can be done in one change."""
+    """Return the next step, combining as many changes as one membership change allows."""
     known = {node.id: node for node in nodes}
     leaving = {id_ for id_ in members.members if id_ in known and known[id_].standing >= NodeStanding.LEAVING}
     own = known.get(seen.leader)
@@ -70,7 +71,7 @@ def plan_step(nodes: Iterable[NodeRecord], members: Configuration, seen: Seen) -
 
 
 def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: Seen) -> NodeId | None:
-    """Who is to lead instead of the leader: an active voter that is there and lacks least."""
+    """Return the best successor to the leader: the active, responsive voter with the least lag."""
     lags = {
         id_: lag
         for id_ in members.voters
@@ -86,13 +87,13 @@ def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: 
 
 
 def find_preferred(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: Seen, area: Area) -> NodeId | None:
-    """An heir that stands where the lead is wanted, if the leader does not."""
+    """Return a successor in the preferred area, or None if there is none or the leader is already there."""
     there = {id_: node for id_, node in known.items() if area.holds(node.region, node.zone, node.rack)}
     return None if seen.leader in there else find_heir(there, members, seen)
 
 
 def _is_ready(node: NodeRecord | None, seen: Seen) -> bool:
-    """Whether a learner is to vote: it is there, and has nearly all."""
+    """Return whether a learner can be promoted: it responds and has nearly caught up."""
     if node is None or not seen.answers(node.id):
         return False
     lag = seen.lag(node.id)
@@ -100,12 +101,12 @@ def _is_ready(node: NodeRecord | None, seen: Seen) -> bool:
 
 
 def takes_witness(full: int, witnesses: int) -> bool:
-    """Whether so many voters of each kind have a use for one more witness: witnesses stay fewer than the half."""
+    """Return whether one more witness may be added. Witnesses must remain fewer than half of the voters."""
     return witnesses + 1 < full
 
 
 def _witnesses(members: Configuration, come: list[NodeId], leaving: set[NodeId]) -> list[NodeId]:
-    """As many as may be."""
+    """Return as many of the candidate witnesses as may be added."""
     there = len(set(members.witnesses) - leaving)
     full = len(set(members.voters) - leaving) - there
     return [id_ for before, id_ in enumerate(come, there) if takes_witness(full, before)]

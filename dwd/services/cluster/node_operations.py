@@ -1,7 +1,7 @@
-"""What an operator makes of nodes: listed, drained, taken back, removed; and who leads.
+"""Admin operations on nodes: list, drain, undrain, remove and leadership transfer.
 
-Rules: answered by the node that leads. What can be refused is refused before anything changes; what is begun stands in
-the records, and whoever leads finishes it (membership.py).
+The leader serves these. All checks run before anything changes. An operation that has started is stored in the node
+records, and any later leader completes it (see `dwd.services.cluster.membership`).
 """
 
 from collections.abc import AsyncIterator, Callable, Collection
@@ -44,9 +44,9 @@ from dwd.wire.reports_cluster import (
     TransferReport,
 )
 
-DRAINED_WITH_NODE: Final = "its node is drained"  # the note of such a brick: undrain takes those back
-_GOES_ON: Final = "it is being taken out of the group; whoever leads finishes that"
-_REMOVAL_S_MAX: Final = 30.0  # then the answer says that it goes on
+DRAINED_WITH_NODE: Final = "its node is drained"  # stored brick note; undrain reactivates the bricks that have it
+_GOES_ON: Final = "the removal is still in progress; the leader will complete it"
+_REMOVAL_S_MAX: Final = 30.0  # after this timeout the reply says that the removal is still in progress
 _TRANSFER_S_MAX: Final = 10.0
 _STANDINGS: Final[dict[NodeStanding, NodeStandingName]] = {
     NodeStanding.ACTIVE: "active",
@@ -58,7 +58,7 @@ _STANDINGS: Final[dict[NodeStanding, NodeStandingName]] = {
 
 @attrs.define(eq=False)
 class NodeOperations:
-    """On every node; only the leader's answers count."""
+    """The admin operations on nodes. Every node has an instance, but only the leader's is authoritative."""
 
     group: RaftGroup
     reach: Reach
@@ -76,16 +76,19 @@ class NodeOperations:
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
-        """Of two changes each may be safe, and both not. Raises NotLeader: the lead moved during the one before."""
+        """Serialize changes, because two changes may each be safe alone but unsafe together.
+
+        Raises NotLeader if leadership was lost while waiting.
+        """
         async with self._one_at_a_time:
             if not self.group.leads:
-                raise NotLeader(f"node {self.group.node_id} leads no more: ask again")
+                raise NotLeader(f"node {self.group.node_id} is no longer the leader: try again")
             yield
 
     # ---- ls ----
 
     def show(self) -> NodeListReport:
-        """Every node that was not removed."""
+        """List every node that has not been removed."""
         group = self.group
         return NodeListReport(
             leader=group.leader or None,
@@ -118,7 +121,7 @@ class NodeOperations:
     def _role(self, node: NodeId) -> RoleName:
         members = self.group.members
         if node in members.witnesses:
-            return "witness"  # also while it hands its log over
+            return "witness"  # even while it is briefly the leader to hand over its log
         if node == self.group.leader:
             return "leader"
         if members.votes(node):
@@ -128,11 +131,11 @@ class NodeOperations:
     # ---- drain, undrain ----
 
     async def drain(self, name: str, *, force: bool, dry_run: bool) -> NodeReport:
-        """Have everything moved off a node's bricks, and another lead.
+        """Start moving all shards and the leadership off a node.
 
         Raises:
-            UnknownNode: there is none.
-            NotSafe: what it holds has no place elsewhere.
+            UnknownNode: there is no such node.
+            NotSafe: its shards cannot be placed elsewhere.
         """
         await confirm(self.bricks)
         async with self._turn():
@@ -160,13 +163,13 @@ class NodeOperations:
         return self._report(node, own, dry_run=dry_run, warning=warning)
 
     async def undrain(self, name: str) -> NodeReport:
-        """Have a node that drains in service again. Raises UnknownNode, NothingToDo."""
+        """Return a draining node to service. Raises UnknownNode, NothingToDo."""
         async with self._turn():
             return await self._undrain(self._node(name))
 
     async def _undrain(self, node: NodeRecord) -> NodeReport:
         if node.standing is not NodeStanding.DRAINING:
-            raise NothingToDo(f"node {node.name} does not drain: it is {_STANDINGS[node.standing]}")
+            raise NothingToDo(f"node {node.name} is not draining: it is {_STANDINGS[node.standing]}")
         await self._stand(node, NodeStanding.ACTIVE)
         taken_back = [brick for brick in self._bricks_of(node) if brick.note == DRAINED_WITH_NODE]
         for brick in taken_back:
@@ -195,14 +198,14 @@ class NodeOperations:
     # ---- remove ----
 
     async def remove(self, name: str, *, force: bool, dry_run: bool) -> NodeReport:
-        """Take a node out of the cluster.
+        """Remove a node from the cluster.
 
         Raises:
-            UnknownNode: there is none.
-            QuorumAtRisk: the others could decide nothing without it.
-            BrickInUse: its bricks hold shards, or are in service.
-            NotSafe: it works, and bytes would be lost with it.
-            NotLeader: it led, and does no more: whoever leads now is to be asked.
+            UnknownNode: there is no such node.
+            QuorumAtRisk: the remaining nodes would have no quorum.
+            BrickInUse: its bricks hold shards or are in service.
+            NotSafe: the node is online, and removing it would lose data.
+            NotLeader: the node was the leader and has stepped down; retry at the new leader.
         """
         async with self._turn():
             return await self._remove(self._node(name), force=force, dry_run=dry_run)
@@ -228,17 +231,17 @@ class NodeOperations:
         return self._report(now, own, dry_run=dry_run, warning=warning, exposed=exposed)
 
     def own_removal(self, name: str) -> NodeReport | None:
-        """What came of remove(), if this is the node that goes: it is hung up on before the answer."""
+        """Return the result of `remove` if this node is the one removed; it is disconnected before the reply."""
         own = self.metadata.state.find_node(self.group.node_id)
         if own is None or name not in {own.name, str(own.id)} or own.standing < NodeStanding.LEAVING:
             return None
         return self._report(own, self._bricks_of(own), dry_run=False, warning=_GOES_ON if own.is_present else "")
 
     async def _hand_over(self, node: NodeRecord) -> None:
-        """A leader does not take itself out. Raises NotLeader, QuorumAtRisk."""
+        """Transfer leadership if the node to remove is the leader. Raises NotLeader, QuorumAtRisk."""
         if node.id == self.group.node_id:
             await self.transfer("")
-            raise NotLeader(f"node {node.name} leads no more: ask again, for another node takes it out")
+            raise NotLeader(f"node {node.name} has stepped down as leader: try again so that the new leader removes it")
 
     async def _wait_removed(self, node: NodeId) -> None:
         with trio.move_on_after(_REMOVAL_S_MAX):
@@ -246,7 +249,7 @@ class NodeOperations:
                 await self.membership.stepped.wait()
 
     async def _loss(self, numbers: Collection[BrickId]) -> tuple[Held, Exposed]:
-        """What is on these bricks, and what would become of it without them, and all that is missing now."""
+        """Return what these bricks hold, and the impact of losing them on top of the current failures."""
         await confirm(self.bricks, but=numbers)
         gone = {*numbers, *self._absent()}
         bad = self.bad_shards()
@@ -265,18 +268,18 @@ class NodeOperations:
     # ---- transfer, ok-to-stop ----
 
     async def transfer(self, name: str) -> TransferReport:
-        """Let another node lead.
+        """Transfer leadership to another node.
 
         Raises:
-            UnknownNode, NothingToDo, QuorumAtRisk: it cannot, or does already.
-            Overloaded: it did not take the lead in time.
+            UnknownNode, NothingToDo, QuorumAtRisk: the target is unknown, is already the leader or cannot become it.
+            Overloaded: the target did not become the leader in time.
         """
         group = self.group
         target = self._node(name).id if name else self._heir()
         if target == group.node_id:
-            raise NothingToDo(f"node {self._roll.name(target)} leads already")
+            raise NothingToDo(f"node {self._roll.name(target)} is already the leader")
         if not group.members.may_lead(target):
-            raise QuorumAtRisk(f"node {self._roll.name(target)} cannot lead: it is a {self._role(target)}")
+            raise QuorumAtRisk(f"node {self._roll.name(target)} cannot become the leader: it is a {self._role(target)}")
         if not self._roll.answers(target):
             raise QuorumAtRisk(f"node {self._roll.name(target)} cannot be reached")
         group.transfer(target)
@@ -284,11 +287,11 @@ class NodeOperations:
             while group.leader != target:
                 await group.changed.wait()
         if group.leader != target:
-            raise Overloaded(f"node {self._roll.name(target)} did not take the lead within {_TRANSFER_S_MAX:.0f} s")
+            raise Overloaded(f"node {self._roll.name(target)} did not become the leader within {_TRANSFER_S_MAX:.0f} s")
         return TransferReport(leader=target, name=self._roll.name(target), term=group.term)
 
     def transferred(self, name: str, before: NodeId) -> TransferReport | None:
-        """What came of transfer(), if it has: who passed it on may hear of the new leader before the answer."""
+        """Return the result of `transfer` if it succeeded; a forwarding node may see that before the reply."""
         leader = self.group.leader
         if not before or leader in {0, before} or name not in {"", self._roll.name(leader), str(leader)}:
             return None
@@ -299,11 +302,11 @@ class NodeOperations:
         known = {node.id: node for node in self.metadata.state.nodes()}
         heir = find_heir(known, self.group.members, seen)
         if heir is None:
-            raise QuorumAtRisk("no other node can lead: none is active, reached and up to date")
+            raise QuorumAtRisk("no other node can become the leader: none is active, reachable and up to date")
         return heir
 
     async def ok_to_stop(self, names: Collection[str]) -> OkToStopReport:
-        """Whether these may be stopped at once. Raises UnknownNode."""
+        """Report whether these nodes can safely be stopped at the same time. Raises UnknownNode."""
         nodes = [self._node(name) for name in names]
         stopped = {node.id for node in nodes}
         await self._roll.call()
@@ -312,7 +315,7 @@ class NodeOperations:
         _, exposed = await self._loss(numbers)
         unreadable = exposed.segments(Fate.UNREADABLE)
         if unreadable:
-            reasons.append(f"{unreadable} segments could not be read ({worst(exposed)})")
+            reasons.append(f"{unreadable} segments would be unreadable ({worst(exposed)})")
         return OkToStopReport(
             ok=not reasons,
             nodes=tuple(sorted(stopped)),
@@ -325,21 +328,23 @@ class NodeOperations:
         )
 
     def spare_voters(self, lost: Collection[NodeId]) -> int | None:
-        """How many more voters may go, without these nodes and those that are not heard; None: none would lack."""
+        """Return how many more voters may fail besides `lost` and unreachable ones; None if none is missing."""
         halves = deciding(self.group.members)
         voters = {voter for half in halves for voter in half}
         left = {one for one in voters.difference(lost) if one == self.group.node_id or self.reach.is_heard(one)}
         return None if left == voters else min(len(left.intersection(half)) - majority(half) for half in halves)
 
-    # ---- what they share ----
+    # ---- helpers ----
 
     def _node(self, name: str) -> NodeRecord:
-        """The node of this name or id. Raises UnknownNode."""
+        """Return the node with this name or id. Raises UnknownNode."""
         present = [node for node in self.metadata.state.nodes() if node.is_present]
         named = [node for node in present if node.name == name] or [node for node in present if str(node.id) == name]
         if not named:
             known = ", ".join(f"{node.name} ({node.id})" for node in present)
-            raise UnknownNode(f"there is no node {name!r}; there are {known or 'none: this volume is on one machine'}")
+            raise UnknownNode(
+                f"there is no node {name!r}; known nodes: {known or 'none (this volume is on one machine)'}"
+            )
         return named[0]
 
     def _bricks_of(self, node: NodeRecord) -> list[BrickRecord]:
@@ -369,22 +374,22 @@ class NodeOperations:
 
 def _drain_warning(node: NodeRecord, shortfall: Shortfall | None, *, is_last: bool) -> str:
     if is_last:
-        return f"node {node.name} has the last bricks that take anything: join a node, or add a brick elsewhere, first"
-    return "" if shortfall is None else f"node {node.name} cannot be emptied: {shortfall.reason}"
+        return f"node {node.name} has the last writable bricks: first join a node or add a brick elsewhere"
+    return "" if shortfall is None else f"node {node.name} cannot be drained: {shortfall.reason}"
 
 
 def _check_held(node: NodeRecord, held: Held, exposed: Exposed, *, works: bool) -> None:
-    """What cannot be forced. Raises NotSafe."""
+    """Raise NotSafe if removing an online node would lose data. `force` does not override this."""
     unreadable = exposed.segments(Fate.UNREADABLE)
     if works and held.shards and unreadable:
         raise NotSafe(
-            f"{unreadable} segments could not be read without node {node.name} ({worst(exposed)}), and it works: drain "
-            f"it first (dwd node drain {node.name}); nothing is lost then"
+            f"{unreadable} segments would be unreadable without node {node.name} ({worst(exposed)}), and it is "
+            f"online: drain it first (dwd node drain {node.name}) to avoid data loss"
         )
 
 
 def _check_empty(node: NodeRecord, bricks: Collection[BrickRecord], held: Held, exposed: Exposed) -> None:
-    """Raises BrickInUse."""
+    """Raise BrickInUse if the node's bricks hold shards or are in service."""
     if held.shards:
         raise BrickInUse(
             f"the bricks of node {node.name} hold {held.shards} shards ({held.bytes} bytes): drain it first "
@@ -392,6 +397,6 @@ def _check_empty(node: NodeRecord, bricks: Collection[BrickRecord], held: Held, 
         )
     if any(brick.standing is Standing.ACTIVE for brick in bricks):
         raise BrickInUse(
-            f"the bricks of node {node.name} are in service, and may be written at any moment: drain it first "
+            f"the bricks of node {node.name} are in service and may receive writes at any time: drain it first "
             f"(dwd node drain {node.name})"
         )

@@ -1,10 +1,13 @@
-"""The change of a cluster's authority, as an operator asks for it and the node that leads carries it out.
+"""The leader's side of CA rotation, and the admin commands that start and inspect it.
 
-Rules: what can be refused is refused before anything changes. It begins when every node has the new authority's key,
-by a call and never by the log, so whoever leads can go on and the death of no node loses it; it begins in the term in
-which that was handed out, or never, for another leader may have handed out another since. A stage is over when every
-node that is present says so; who is away holds it up, and is named; who is removed does not count any more. The new
-authority signs when all other regions know it, too. A witness takes part in every stage, and is given no key.
+- All checks run before anything changes.
+- A rotation begins once every full node has the new CA key, so any leader can continue and no node failure loses the
+  key. The key is sent by RPC and never enters the log.
+- The rotation must begin in the term in which the key was distributed, because another leader may have distributed a
+  different key since.
+- A stage ends when every node confirms it. An offline node blocks the stage and is reported; a removed node is ignored.
+- The new CA starts signing only when all other regions know it as well.
+- A witness takes part in every stage but never receives the key.
 """
 
 import errno
@@ -37,9 +40,9 @@ from dwd.wire.reports_authority import AuthorityNodeRow, AuthorityReport, StageN
 
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 5.0
-_LOOK_S_MIN: Final = 0.2  # while nodes follow, which takes them some tenths of a second
-_LOOK_S_MAX: Final = 5.0  # while one is away
-_WAITS_S: Final = 60.0  # before it is a finding
+_LOOK_S_MIN: Final = 0.2  # poll interval while nodes apply a stage, which takes a fraction of a second
+_LOOK_S_MAX: Final = 5.0  # poll interval while a node is offline
+_WAITS_S: Final = 60.0  # a stage blocked for longer is reported as a problem
 _NOBODY: Final = LogIndex(0)
 _STAGES: Final[dict[RotationStage, StageName]] = {
     RotationStage.TRUST: "trust",
@@ -52,13 +55,13 @@ Ask = Callable[[NodeId, PeerRequest, float], Awaitable[tuple[PeerReply, bytes]]]
 
 @attrs.define(eq=False)
 class Rotating:
-    """On every node; only the leader's answers count, and only it runs."""
+    """The CA rotation coordinator. Every node has one, but only the leader's runs and is authoritative."""
 
     group: RaftGroup
     metadata: Metadata
     listening: Listening
-    ask: Ask  # another node
-    unaware: Callable[[], Iterable[str]] = tuple  # regions that do not know all authorities that count here
+    ask: Ask  # sends a request to another node
+    unaware: Callable[[], Iterable[str]] = tuple  # regions that do not know all trusted CAs
     _one_at_a_time: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
     _lacking: Sequence[Lacking] = attrs.field(default=(), init=False)
@@ -66,19 +69,20 @@ class Rotating:
     _waited_since: float = attrs.field(default=0.0, init=False)
 
     def changed(self) -> None:
-        """The authority's record says something else, or that of a node."""
+        """Signal that the CA record or a node record has changed."""
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
-    # ---- what an operator asks ----
+    # ---- admin commands ----
 
     async def rotate(self, *, dry_run: bool) -> AuthorityReport:
-        """Begin to have another authority sign; whoever leads finishes it.
+        """Start a CA rotation. The current or any later leader completes it.
 
         Raises:
-            NothingToDo: this node is in no cluster, or another rotation is under way.
-            NodesAway: one cannot be asked, cannot take part, or is still at the last rotation: nothing has changed.
-            Overloaded: something changed meanwhile; nothing else has.
+            NothingToDo: this node is not in a cluster, or a rotation is already in progress.
+            NodesAway: a node is unreachable, cannot take part or has not finished the last rotation; nothing was
+            changed.
+            Overloaded: the cluster changed concurrently, and the rotation was not started.
         """
         group, term = self.group, self.group.term
         with under(Lead(term, lambda: group.leads and group.term == term)):
@@ -87,11 +91,15 @@ class Rotating:
 
     async def _rotate(self, *, dry_run: bool) -> AuthorityReport:
         if self.listening.address is None:
-            raise NothingToDo("this node is in no cluster, and has no authority: `dwd token create` begins one")
+            raise NothingToDo(
+                "this node is not in a cluster and has no certificate authority: `dwd token create` creates a cluster"
+            )
         record = self.metadata.state.authority()
         if record is not None and record.stage.is_under_way:
             stage = _STAGES[record.stage]
-            raise NothingToDo(f"the authority is being changed, at stage {stage}: `dwd ca status` says who is awaited")
+            raise NothingToDo(
+                f"a CA rotation is already in progress, at stage {stage}: `dwd ca status` shows what it is waiting for"
+            )
         present = self._present()
         answers = await self._answers(present)
         rotation = self._rotation(record)
@@ -101,7 +109,7 @@ class Rotating:
         return self._report(present, await self._answers(present), dry_run=dry_run)
 
     def _check_ready(self, lacking: Sequence[Lacking]) -> None:
-        """Raises NodesAway."""
+        """Raise NodesAway if any node is not ready."""
         reasons = [self._text(one) for one in lacking]
         if reasons:
             raise NodesAway(f"every node must take part: {'; '.join(reasons)}; nothing has changed")
@@ -122,21 +130,23 @@ class Rotating:
         except NamespaceRefusal as refusal:
             if refusal.number not in {errno.ESTALE, errno.EALREADY}:
                 raise
-            raise Overloaded("a node has joined, or another node leads now: ask again") from refusal
+            raise Overloaded("a node has joined or the leader has changed: try again") from refusal
         await self.metadata.barrier()
-        _log.info("the authority of the cluster is changed: certificates of both count until every node has a new one")
+        _log.info("CA rotation started: both CAs are trusted until every node has a new certificate")
 
     async def status(self) -> AuthorityReport:
-        """Which authority signs, and how its change stands. Raises NothingToDo: this node is in no cluster."""
+        """Report the signing CA and the rotation's progress. Raises NothingToDo outside a cluster."""
         if self.listening.address is None:
-            raise NothingToDo("this node is in no cluster, and has no authority: `dwd token create` begins one")
+            raise NothingToDo(
+                "this node is not in a cluster and has no certificate authority: `dwd token create` creates a cluster"
+            )
         present = self._present()
         return self._report(present, await self._answers(present), dry_run=False)
 
-    # ---- what the leader does ----
+    # ---- leader task ----
 
     async def run(self) -> None:
-        """Until cancelled: this node leads no more."""
+        """Advance rotations until cancelled at the end of this node's leadership."""
         wait = _LOOK_S_MIN
         stage: RotationStage | None = None
         while True:
@@ -150,7 +160,7 @@ class Rotating:
             try:
                 await self._step(record)
             except DwError as failure:
-                _log.warning("the change of the authority cannot go on now: %s", failure)
+                _log.warning("the CA rotation cannot proceed yet: %s", failure)
             with trio.move_on_after(wait):
                 await changed.wait()
             wait = min(2 * wait, _LOOK_S_MAX)
@@ -163,9 +173,9 @@ class Rotating:
             try:
                 await self.metadata.perform(AdvanceRotation(NEXT[record.stage], record.changed))
             except NamespaceRefusal as refusal:
-                _log.info("the change of the authority has gone on without this node: %s", refusal)
+                _log.info("the CA rotation was advanced by another node: %s", refusal)
             else:
-                _log.info("the change of the authority: stage %s is over", _STAGES[record.stage])
+                _log.info("CA rotation: stage %s is complete", _STAGES[record.stage])
             return
         key = await self.listening.own_authority.key_of(record.new)
         wanting = [one.node for one in self._lacking if one.wants_key]
@@ -175,20 +185,20 @@ class Rotating:
                     nursery.start_soon(self._hand, node, record.new, key, [])
 
     def problems(self) -> Sequence[str]:
-        """Who has held a rotation up for a while. Only the leader knows."""
+        """Describe the nodes and regions that have blocked a rotation for a while. Only the leader knows."""
         waits = self._lacking or self._unaware
         if not waits or trio.current_time() - self._waited_since < _WAITS_S:
             return ()
-        regions = (f"region {name} has not heard of the new authority yet" for name in self._unaware)
+        regions = (f"region {name} has not received the new CA yet" for name in self._unaware)
         return [*(self._text(one) for one in self._lacking), *regions]
 
-    # ---- what they share ----
+    # ---- helpers ----
 
     def _present(self) -> Sequence[NodeRecord]:
         return [node for node in self.metadata.state.nodes() if node.is_present]
 
     def _rotation(self, record: AuthorityRecord | None) -> Rotation:
-        """As the record says; of a cluster that still has its first authority, as if it had been changed to that."""
+        """Return the recorded rotation. Without a record, return a completed rotation to the original CA."""
         own = self.listening.own_authority
         if record is None:
             first = self.listening.issuer.fingerprint
@@ -196,7 +206,7 @@ class Rotating:
         return Rotation(record.stage, own.fingerprint(record.old), own.fingerprint(record.new))
 
     async def _answers(self, present: Sequence[NodeRecord]) -> dict[NodeId, Answer]:
-        """What each node says of itself, all asked at once."""
+        """Query all nodes concurrently for their CA status."""
         answers: dict[NodeId, Answer] = {}
         async with trio.open_nursery() as nursery:
             for node in present:
@@ -210,20 +220,20 @@ class Rotating:
                 return
             reply, _ = await self.ask(node, AskAuthority(), _ANSWER_S_MAX)
             if not isinstance(reply, AuthorityStanding):
-                raise BadRequest(f"it answers {type(reply).__name__}")
+                raise BadRequest(f"unexpected reply {type(reply).__name__}")
             answers[node] = reply
         except DwError as failure:
             answers[node] = str(failure)
 
     async def _hand(self, node: NodeId, certificate: bytes, key: bytes, failures: list[Lacking]) -> None:
-        """Have a node keep the new authority."""
+        """Send the new CA's certificate and key to a node."""
         try:
             if node != self.group.node_id:
                 reply, _ = await self.ask(node, TakeAuthority(certificate, key), _ANSWER_S_MAX)
                 if not isinstance(reply, PeerDone):
-                    raise BadRequest(f"it answers {type(reply).__name__}")
+                    raise BadRequest(f"unexpected reply {type(reply).__name__}")
         except DwError as failure:
-            failures.append(Lacking(node, f"could not be given the new authority: {failure}"))
+            failures.append(Lacking(node, f"could not be sent the new CA: {failure}"))
 
     def _text(self, lacking: Lacking) -> str:
         record = self.metadata.state.find_node(lacking.node)

@@ -1,7 +1,7 @@
-"""The change of a cluster's authority: what the leader does next, and what each node does, from what is known: pure.
+"""Pure planning of the next CA rotation step, for the leader and for each node.
 
-Rules: a stage ends when every node that is present says that it has done what the stage is for; one of which nothing is
-known has not. No step of a node takes back one of a later stage: what it does for an earlier one it has done by then.
+A stage ends when every node confirms that it has completed it; a node whose status is unknown has not. No step undoes a
+step of a later stage, because a node has completed the earlier stages by then.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,7 +20,7 @@ NEXT: Final = {RotationStage.TRUST: RotationStage.ISSUE, RotationStage.ISSUE: Ro
 
 @attrs.frozen
 class Rotation:
-    """One, as its record says; authorities by their fingerprints."""
+    """A rotation as stored in its record, with the CAs given by fingerprint."""
 
     stage: RotationStage
     old: bytes
@@ -29,55 +29,55 @@ class Rotation:
 
 @attrs.frozen
 class Lacking:
-    """A node that holds a stage up, and why: a part of a sentence that begins with the node."""
+    """A node that blocks a stage. `why` completes a sentence whose subject is the node."""
 
     node: NodeId
     why: str
-    wants_key: bool = False  # it is there, and has not got the new authority's
+    wants_key: bool = False  # the node is reachable but lacks the new CA key
 
 
-Answer = AuthorityStanding | str  # of a node; a text: why there is none
+Answer = AuthorityStanding | str  # a node's status, or the reason why it is unknown
 
 
 def find_lacking(rotation: Rotation, nodes: Sequence[NodeRecord], answers: Mapping[NodeId, Answer]) -> list[Lacking]:
-    """Who has not done yet what the stage is for; nobody: it is over."""
+    """Return the nodes that have not completed the current stage. If there are none, the stage is over."""
     return [found for node in nodes if node.is_present for found in _lack(rotation, node, answers.get(node.id))]
 
 
 def _lack(rotation: Rotation, node: NodeRecord, answer: Answer | None) -> Iterator[Lacking]:
     if answer is None or isinstance(answer, str):
-        yield Lacking(node.id, f"cannot be asked: {answer}" if answer else "was not asked yet")
+        yield Lacking(node.id, f"cannot be queried: {answer}" if answer else "has not been queried yet")
         return
     match rotation.stage:
         case RotationStage.TRUST:
             if not node.witness and rotation.new not in answer.holds:
-                yield Lacking(node.id, "has not got the new authority's key yet", wants_key=True)
+                yield Lacking(node.id, "does not have the new CA key yet", wants_key=True)
             elif not {rotation.old, rotation.new} <= set(answer.trusted):
-                yield Lacking(node.id, "does not take both authorities yet")
+                yield Lacking(node.id, "does not trust both CAs yet")
         case RotationStage.ISSUE:
             if answer.shows != rotation.new:
                 wants = not node.witness and rotation.new not in answer.holds
-                yield Lacking(node.id, "does not show a certificate of the new authority yet", wants_key=wants)
+                yield Lacking(node.id, "does not present a certificate from the new CA yet", wants_key=wants)
             elif not answer.current:
-                yield Lacking(node.id, "has connections that still show its old certificate")
+                yield Lacking(node.id, "has connections that still use its old certificate")
         case RotationStage.SETTLED:
             if answer.trusted != (rotation.new,):
-                yield Lacking(node.id, "takes the old authority still")
+                yield Lacking(node.id, "still trusts the old CA")
         case _:
             assert_never(rotation.stage)
 
 
 class Step(Enum):
-    """What a node does for a stage, one after the other."""
+    """The steps that a node performs during a rotation, in order."""
 
-    TAKE_BOTH = 1  # certificates of the new authority are taken, too
+    TAKE_BOTH = 1  # also trust certificates from the new CA
     SIGN_WITH_NEW = 2
-    SHOW_NEW = 3  # a certificate of the new authority
+    SHOW_NEW = 3  # present a certificate from the new CA
     TAKE_NEW_ONLY = 4
 
 
 def plan_following(rotation: Rotation, own: AuthorityStanding) -> Step | None:
-    """What this node has to do next; None: nothing, before the next stage."""
+    """Return this node's next step, or None if it has nothing to do until the next stage."""
     is_late = rotation.stage >= RotationStage.ISSUE
     if rotation.new not in own.trusted:
         return Step.TAKE_BOTH

@@ -1,8 +1,8 @@
-"""How long tokens have lived, by a clock that is never set.
+"""Token expiry measured on a monotonic clock.
 
-The log judges a token by its leader's time of day, and one that is behind, or was set back, would prolong it. So the
-node that is asked for admission measures too, from when it applied the token. Of a token of before its start, or one
-that came in a snapshot, it knows nothing: there the log's word is all.
+The state machine checks expiry against the leader's wall clock, which would prolong a token if it is slow or was set
+back. The admitting node therefore also measures the time since it applied the token. For a token created before the
+node started, or received in a snapshot, only the state machine's check applies.
 """
 
 import math
@@ -16,20 +16,20 @@ from dwd.namespace.state import State
 
 
 class TokenLives:
-    """Told of every command that is applied while it runs."""
+    """An observer of applied commands that tracks token deadlines."""
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._ends: dict[bytes, float] = {}  # trio's clock; of no more tokens than the state has
+        self._ends: dict[bytes, float] = {}  # deadlines on trio's clock, only for tokens still in the state
 
     def applied(self, command: Command, _: Outcome) -> None:
-        """Begin to measure a new token."""
+        """Record the deadline of a new token."""
         operation = command.operation
         if type(operation) is PutToken:
             self._ends.setdefault(operation.hash, trio.current_time() + (operation.expires - command.time) / NS_PER_S)
             self._ends = {hashed: end for hashed, end in self._ends.items() if self._state.find_token(hashed)}
 
     def is_over(self, hashed: bytes) -> bool:
-        """Whether a token was not used in its time. One that was may be shown again: its answer may have been lost."""
+        """Return whether a token expired unused. A used token may be presented again after a lost reply."""
         token = self._state.find_token(hashed)
         return token is not None and not token.node and trio.current_time() > self._ends.get(hashed, math.inf)

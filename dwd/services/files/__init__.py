@@ -1,1 +1,1 @@
-"""What mounts ask for: sessions, bytes of files, open files without a name, room."""
+"""Services for mounts: sessions, file reads and writes, orphans and space accounting."""

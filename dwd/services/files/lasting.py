@@ -1,9 +1,9 @@
-"""Answers that hold until the mount is told otherwise, on a node that is alone (ADR 33).
+"""Invalidation of the replies that mounts cache on a single node (ADR 33).
 
-Beside another mount the kernel asks for the same attributes at every step of every call. While no command is applied
-the daemon would say the same each time; so it says once that an answer lasts, and says Stirred before anybody hears of
-the next command. What is sent on a unix socket is at its other end at once: a mount that has nothing to read knows that
-nothing has changed.
+When a volume has several mounts, the kernel requests the same attributes at every step of every system call. The reply
+cannot change until a command is applied, so the daemon marks it as cacheable and sends `Stirred` before it reveals the
+next command's outcome. Unix socket delivery is immediate, so a mount with nothing to read knows that nothing has
+changed.
 """
 
 from collections.abc import Callable
@@ -15,21 +15,24 @@ _Listener: TypeAlias = Callable[[Push], None]
 
 
 class LastingAnswers:
-    """Who has been given some since the last command: one for each connection at most."""
+    """The connections that have received cacheable replies since the last command."""
 
     def __init__(self) -> None:
         self._given: dict[_Listener, None] = {}
 
     def give(self, tell: _Listener) -> None:
-        """A connection is to hear when its answers end."""
+        """Register a connection to be notified when its cached replies become invalid."""
         self._given[tell] = None
 
     def forget(self, tell: _Listener) -> None:
-        """It is over."""
+        """Unregister a closed connection."""
         self._given.pop(tell, None)
 
     def end(self) -> None:
-        """Something has changed, or others may change it from now on. To be called before any outcome is told."""
+        """Invalidate all cached replies, because the state has changed or other nodes may now change it.
+
+        This must be called before any outcome is sent.
+        """
         if self._given:
             given, self._given = self._given, {}
             for tell in given:

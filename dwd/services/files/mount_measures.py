@@ -1,7 +1,7 @@
-"""What mounts have told of themselves, summed: a mount that goes takes nothing with it that it had counted.
+"""Aggregation of the metrics that mounts report. Totals keep the counts of mounts that have gone.
 
-Rules: only what a report adds to the one before counts, so the sums never fall; mounts beyond MOUNTS_MAX share one
-series. Mounts of one mount point are one (they are in different namespaces of the kernel).
+Only the increase since the previous report is added, so totals never decrease. Mounts beyond `MOUNTS_MAX` share one
+series. Mounts with the same mount point (in different mount namespaces) also share a series.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -27,10 +27,10 @@ _LOOKUPS: Final[Mapping[str, LabelValues]] = {
     "disk_hits": ("disk", "hit"),
     "disk_misses": ("disk", "miss"),
 }
-_SUMMED: Final = ("read_bytes", "written_bytes", *_LOOKUPS)  # fields of MountFigures that only rise
+_SUMMED: Final = ("read_bytes", "written_bytes", *_LOOKUPS)  # monotonic counters of MountFigures
 _KNOWN = frozenset(m.OPERATIONS)
-_TOTAL_MAX: Final = (1 << 63) - 1  # the wire has 64 bits, and a mount may say anything
-_COUNT_MAX: Final = 1 << 53  # of one bucket of one operation: these are summed again
+_TOTAL_MAX: Final = (1 << 63) - 1  # the wire format has 64 bits, and a mount's values are untrusted
+_COUNT_MAX: Final = 1 << 53  # per bucket and operation; lower because these are summed again
 
 
 def _risen(total: int, by: int, most: int) -> int:
@@ -39,14 +39,14 @@ def _risen(total: int, by: int, most: int) -> int:
 
 @attrs.define
 class _Sum:
-    """Of one operation, over all mounts that there were since the start."""
+    """The totals of one operation over all mounts since startup."""
 
     counts: list[int] = attrs.Factory(lambda: [0] * (len(SECONDS_BOUNDS) + 1))
     seconds: float = 0.0
     failed: int = 0
 
     def add(self, now: OperationTimes, before: OperationTimes | None) -> None:
-        """Count what is new."""
+        """Add the increase since the previous report."""
         told = before.counts if before is not None else (0,) * len(now.counts)
         for place, (count, old) in enumerate(zip(now.counts, told, strict=True)):
             self.counts[place] = _risen(self.counts[place], count - old, _COUNT_MAX)
@@ -66,7 +66,7 @@ class _Told:
 
 @attrs.frozen
 class MountTotals:
-    """Over all mounts that there were since the start."""
+    """Totals over all mounts since startup."""
 
     read: int  # bytes
     written: int
@@ -74,10 +74,10 @@ class MountTotals:
 
 
 class MountMeasures:
-    """One for each node. Bound: a report for each session."""
+    """The mount metrics of one node. At most one report is kept per session."""
 
     def __init__(self, clock: WallClock, every_s: float) -> None:
-        """`every_s`: how often a mount is to report."""
+        """Initialize the totals. Mounts are asked to report every `every_s` seconds."""
         self._clock = clock
         self.every_s = every_s
         self._sums = {operation: _Sum() for operation in m.OPERATIONS}
@@ -85,7 +85,7 @@ class MountMeasures:
         self._told: dict[SessionId, _Told] = {}
 
     def tell(self, session: SessionId, label: str, report: Measured) -> None:
-        """Take a report in; its shape was checked (dwd.wire.checks). Operations of a newer mount are passed over."""
+        """Add a report already validated by `dwd.wire.checks`. Operations unknown to this version are ignored."""
         before = self._told.get(session)
         operations = {one.operation: one for one in report.operations if one.operation in _KNOWN}
         for name, times in operations.items():
@@ -97,20 +97,20 @@ class MountMeasures:
         self._told[session] = _Told(label, self._clock.now_ns(), operations, report.figures)
 
     def forget(self, session: SessionId) -> None:
-        """The mount has gone."""
+        """Drop the last report of a mount that has gone."""
         self._told.pop(session, None)
 
     def totals(self) -> MountTotals:
-        """What all of them have read, written and failed at."""
+        """Return the bytes read, bytes written and failed operations of all mounts."""
         failed = sum(one.failed for one in self._sums.values())
         return MountTotals(self._totals["read_bytes"], self._totals["written_bytes"], failed)
 
     def counts(self, operations: Iterable[str]) -> tuple[int, ...]:
-        """How many of these operations took how long, by bucket."""
+        """Return the combined latency histogram of these operations, as a count per bucket."""
         return tuple(map(sum, zip(*(self._sums[name].counts for name in operations), strict=True)))
 
     def readings(self) -> Iterator[Reading]:
-        """All of it now."""
+        """Yield the current values of all mount metrics."""
         sums = self._sums.items()
         yield Reading(m.FUSE_SECONDS, {(name,): Distribution(tuple(s.counts), s.seconds) for name, s in sums})
         yield Reading(m.FUSE_ERRORS, {(name,): s.failed for name, s in sums})
@@ -121,7 +121,7 @@ class MountMeasures:
         yield from self._by_mount()
 
     def _by_mount(self) -> Iterator[Reading]:
-        """The mounts that have been there for longest have series of their own."""
+        """Yield the per-mount metrics. The oldest mounts get their own series."""
         labels = list(dict.fromkeys(told.label for told in self._told.values()))[: m.MOUNTS_MAX]
         series: dict[Metric, dict[LabelValues, Value]] = {metric: {} for metric in _BY_MOUNT}
         reported: dict[LabelValues, Value] = {}
@@ -143,7 +143,7 @@ _BY_MOUNT = (
 
 
 def _figures(told: _Told) -> tuple[float, ...]:
-    """In the order of _BY_MOUNT."""
+    """Return a mount's values in the order of `_BY_MOUNT`."""
     operations, figures = told.operations.values(), told.figures
     return (
         sum(chain.from_iterable(one.counts for one in operations)),

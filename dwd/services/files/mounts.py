@@ -1,13 +1,14 @@
-"""Sessions of mounts: who is connected, who may cache, and when one that is away is given up.
+"""Mount sessions: connections, caching rights and expiry.
 
-One mount alone is exclusive: it may cache what it reads and hold back what it writes. When a second
-one says Hello, the first is recalled and from then on all are shared, until only one is left: it is
-granted what it had alone (ADR 18). Those that are shared take leases on inodes (recalling.py). A session is in the log,
-so that it outlives the daemon; a mount that does not come back within the grace is closed, and its later requests are
-refused.
+A sole mount is exclusive: it may cache reads and buffer writes. When a second mount sends `Hello`, the first is
+recalled, and all mounts are shared until only one remains and becomes exclusive again (ADR 18). Shared mounts take
+leases on inodes (see `dwd.services.files.recalling`).
 
-In a cluster a session hangs on the node that its mount talks to, and that node gives it up; no mount is exclusive while
-there is another node, for it may have mounts of its own.
+Sessions are stored in the log, so they survive a daemon restart. If a mount does not reconnect within the grace period,
+its session is closed and its later requests are refused.
+
+In a cluster, a session belongs to the node that its mount connects to, and that node expires it. No mount is exclusive
+while another node exists, because that node may have mounts of its own.
 """
 
 import math
@@ -39,28 +40,28 @@ from dwd.services.timing.delays import DELAYS
 from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Logged, Orphaned, Push, Recall, TracingWanted, Welcome
 
 _LOOK_S = 1.0
-_GRACE_S = 60.0  # a mount reconnects within its own bound, 30 s by default
-_RECALL_S_MAX = 20.0  # the mount's cache lifetime, and time to send what is dirty
-_ORPHANS_MAX = 10_000  # named in one message; what a Welcome does not name stays until the session ends
-_SETTLED_S = 5.0  # after another mount has ended; what was asked before has long been answered then
-_UNWANTED_S = 60.0  # a recall, and the time to ask again
-_RESENT_S = 2.0  # behind its Welcome a mount has sent again what was unanswered
-_SESSIONS_MAX = 1024  # refuse; connected or away: each keeps what its last requests came to
+_GRACE_S = 60.0  # a mount reconnects within its own timeout, 30 s by default
+_RECALL_S_MAX = 20.0  # the mount's cache lifetime plus time to flush dirty data
+_ORPHANS_MAX = 10_000  # per message; orphans omitted from a Welcome stay until the session ends
+_SETTLED_S = 5.0  # wait after another mount ends, so that all earlier requests have completed
+_UNWANTED_S = 60.0  # long enough for a recall and a retry
+_RESENT_S = 2.0  # time after its Welcome in which a mount resends unanswered requests
+_SESSIONS_MAX = 1024  # connected or not, since each keeps its recent outcomes; more are refused
 
 
 class MountPeer(Protocol):
-    """A connection, as this service needs it."""
+    """The operations that this service needs on a mount connection."""
 
     def push(self, message: Push) -> None:
-        """Send something unasked."""
+        """Send an unsolicited message."""
 
     def disconnect(self) -> None:
-        """End the connection."""
+        """Close the connection."""
 
 
 @attrs.define(eq=False)
 class Mount:
-    """One session."""
+    """The state of one mount session."""
 
     session: SessionId
     label: str
@@ -70,14 +71,14 @@ class Mount:
     takes_grants: bool = False
     takes_logged: bool = False
     takes_lasting: bool = False
-    has_hung_up: bool = False  # on this process, and has not come back
+    has_hung_up: bool = False  # disconnected from this process and has not reconnected
     away_since: float = 0.0
-    awaited_until: float = -math.inf  # it may still bring what it has answered before this daemon began
+    awaited_until: float = -math.inf  # until then it may resend write-back changes from before startup
     recalled: trio.Event = attrs.field(factory=trio.Event)
 
 
 class Mounts:
-    """All sessions of the volume at this node."""
+    """All mount sessions of the volume on this node."""
 
     def __init__(
         self,
@@ -88,28 +89,28 @@ class Mounts:
         measures: MountMeasures,
         part: Part = ALONE,
     ) -> None:
-        self.tracing: TracingWanted | None = None  # what mounts are to trace
-        self.is_lag_bounded = False  # then any change may have to wait for another region
+        self.tracing: TracingWanted | None = None  # tracing settings for mounts
+        self.is_lag_bounded = False  # if set, any change may have to wait for another region
         self.measures = measures
         self._part = part
-        self._recalls = 0  # of the lease on the volume, since the start
+        self._recalls = 0  # recalls of the volume lease since startup
         self.recalling = Recalling(metadata, self)
         self.lasting = LastingAnswers()
-        self._is_shared = False  # for good: other nodes may have mounts
+        self._is_shared = False  # permanent once set: other nodes may have mounts
         self._volume = volume
         self._metadata = metadata
         self._orphans = orphans
         self._space = space
         self._mounts: dict[SessionId, Mount] = {}
-        self.problems: Callable[[], Sequence[str]] = tuple  # what status has to say, for who mounts now
-        self.notices: list[str] = []  # what this start has found and put right: who mounts hears it, too
-        self.loaded = trio.Event()  # before that nobody knows who was mounted: a Hello waits
-        self._admission = trio.Lock()  # one Hello at a time: who is exclusive is decided once
-        self._unwanted_until = 0.0  # no mount is to be exclusive
+        self.problems: Callable[[], Sequence[str]] = tuple  # status problems, shown to new mounts
+        self.notices: list[str] = []  # problems fixed at startup, also shown to new mounts
+        self.loaded = trio.Event()  # Hello waits until the existing sessions are known
+        self._admission = trio.Lock()  # serializes Hello requests, which decide exclusivity
+        self._unwanted_until = 0.0  # no mount may be exclusive until then
         self._ended_at = 0.0  # when a session last ended
 
     def load(self) -> None:
-        """At the start: the sessions in the state have the grace to come back."""
+        """Load this node's sessions from the state, and start their grace period for reconnecting."""
         now = trio.current_time()
         for session, record in self._metadata.state.sessions():
             ours = (record.node or FIRST_NODE) == self._part.node and not record.daemon
@@ -120,7 +121,7 @@ class Mounts:
         self.recalling.look()
 
     def reload(self) -> None:
-        """Another state took the place of the one that was: who is not in it any more has been given up."""
+        """Reload after the state was replaced, dropping the mounts whose sessions no longer exist."""
         for mount in self.all():
             if find_session(self._metadata.state, mount.session) is None:
                 self._forget(mount)
@@ -129,69 +130,75 @@ class Mounts:
             self._name_orphans()
 
     def _name_orphans(self) -> None:
-        """Who is connected may hold any of them by now, and says Release only for what it has heard of."""
+        """Send each connected mount the orphans it may hold; it releases only those it was told about."""
         for mount in self._mounts.values():
             if mount.peer is None:
-                continue  # its Welcome will
+                continue  # its Welcome will list them
             held = self._orphans.held_by(mount.session)
             for first in range(0, len(held), _ORPHANS_MAX):
                 mount.peer.push(Orphaned(tuple(held[first : first + _ORPHANS_MAX])))
 
     def all(self) -> list[Mount]:
-        """Every session, connected or away."""
+        """Return all sessions, connected or not."""
         return list(self._mounts.values())
 
     @property
     def recalls(self) -> int:
-        """Leases that this node has recalled since its start."""
+        """The number of leases that this node has recalled since startup."""
         return self._recalls + self.recalling.recalls
 
     def tell(self, session: SessionId, message: Push) -> None:
-        """Say something to a mount, if it is connected here."""
+        """Push a message to a mount if it is connected to this node."""
         mount = self._mounts.get(session)
         if mount is not None and mount.peer is not None:
             mount.peer.push(message)
 
     def tell_logged(self, session: SessionId, request: RequestNumber) -> None:
-        """Give a mount the early word, unless it is too old to know it."""
+        """Send an early acknowledgment to a mount, if its version supports that."""
         if session in self._mounts and self._mounts[session].takes_logged:
             self.tell(session, Logged(request))
 
     def lets_last(self, mount: Mount) -> bool:
-        """Whether its answers may last: this node hears of every change first. An exclusive mount has no need."""
+        """Return whether a mount may cache replies, which requires that this node sees every change first.
+
+        An exclusive mount does not need cacheable replies.
+        """
         is_ours = self._part.is_alone() and not (self._is_shared or self._metadata.state.volume.region)
         return is_ours and mount.takes_lasting and not mount.exclusive
 
     def has_hung_up(self, session: SessionId) -> bool:
-        """Whether a mount was connected to this process, and is not."""
+        """Return whether a mount was connected to this process and has disconnected."""
         return session in self._mounts and self._mounts[session].has_hung_up
 
     @property
     def grants_leases(self) -> bool:
-        """Not among regions: what those ship waits for nobody. Not while a node is of a version that has none.
+        """Whether leases may be granted.
 
-        Nor while a mount is awaited that may have been exclusive: no lease may be in the way of what it has answered.
+        They are not granted in a multi-region volume, because replicated changes cannot wait for a recall, or while any
+        node runs a version without leases. Nor are they granted while a possibly exclusive mount is expected to
+        reconnect, because no lease may block the changes that it has already acknowledged.
         """
         state, now = self._metadata.state, trio.current_time()
         is_awaited = self._part.is_alone() and any(now < mount.awaited_until for mount in self._mounts.values())
         return not (state.volume.region or is_awaited) and all_nodes_are(state, WITH_LEASES)
 
     async def hello(self, peer: MountPeer, hello: Hello) -> tuple[Mount, Welcome]:
-        """Take a connection in.
+        """Accept a mount's connection and return its session and the `Welcome` reply.
 
         Raises:
-            BadRequest: another protocol.
-            VolumeMismatch: the session was given up; the mount must begin a new one.
+            BadRequest: the protocol versions differ.
+            VolumeMismatch: the session has expired; the mount must start a new one.
             Overloaded: there are too many sessions.
         """
         if hello.protocol != PROTOCOL_VERSION:
             raise BadRequest(
-                f"the mount speaks protocol {hello.protocol}, this daemon {PROTOCOL_VERSION}; use one version of both"
+                f"the mount uses protocol {hello.protocol} and this daemon uses {PROTOCOL_VERSION}; run the same "
+                "version of both"
             )
         await self.loaded.wait()
         async with self._admission:
             mount = await self._session(hello)
-            mount.away_since = trio.current_time()  # it has come back: the grace begins anew while others are recalled
+            mount.away_since = trio.current_time()  # restart the grace period while others are recalled
             others = [m for m in self._mounts.values() if m is not mount and m.peer is not None]
             for other in others:
                 await self._recall(other)
@@ -208,43 +215,44 @@ class Mounts:
 
     @property
     def _may_be_exclusive(self) -> bool:
-        """Nobody else changes anything: no other node's mounts, and no other region."""
+        """Whether a mount may be exclusive: no other node or region can make changes."""
         if self._metadata.state.volume.region and (self.is_lag_bounded or trio.current_time() < self._unwanted_until):
             return False
         return self._part.is_alone() and not self._is_shared and _is_all_ours(self._metadata.state)
 
     def _is_unhindered(self, mount: Mount) -> bool:
-        """Whether no lease is in the way of what a mount answers itself: none of another, and no fence."""
+        """Return whether the mount is unfenced and no other session's lease could block its write-back."""
         table = leases.table(self._metadata.state)
         return not table.is_fenced(mount.session) and all(one.session == mount.session for one in table.by_id.values())
 
     @property
     def leaves_whiteouts(self) -> bool:
-        """Not in a cluster: a node of an older version would stop at the command, as leader or as follower."""
+        """Whether renames may create whiteouts. Not in a cluster, where an older node would stop at one."""
         return self._part.is_alone()
 
     async def share(self) -> None:
-        """Another node or region is about to join: no mount is exclusive any more, and the one that was is recalled."""
+        """Permanently end exclusive mode and recall the exclusive mount, before a node or region joins."""
         self._is_shared = True
         self.lasting.end()
         await self._recall_all()
 
     async def expect_others(self) -> None:
-        """Another region is about to change something here: what a mount has answered itself goes first."""
+        """Recall the exclusive mount so that its write-back changes precede those of another region."""
         if any(mount.exclusive for mount in self._mounts.values()):
             await self._recall_all()
 
     async def end_exclusiveness(self, seconds: float) -> None:
-        """A realm is about to be closed, which would decline what a mount has answered itself.
+        """End exclusive mode before a realm is frozen, which would reject the mount's write-back changes.
 
-        Raises Overloaded: it has not given that up in so many seconds; the recall goes on.
+        Raises Overloaded if the mount is still exclusive after `seconds`; the recall continues.
         """
         self._unwanted_until = trio.current_time() + _UNWANTED_S
         with trio.move_on_after(seconds):
-            while any(mount.exclusive and mount.peer is not None for mount in self._mounts.values()):  # noqa: ASYNC110 - _look_on() ends it
+            # _look_on() ends it
+            while any(mount.exclusive and mount.peer is not None for mount in self._mounts.values()):  # noqa: ASYNC110
                 await trio.sleep(_LOOK_S / 20)
             return
-        raise Overloaded("a mount at its home is still sending what it has cached: ask again")
+        raise Overloaded("a mount in its primary region is still flushing cached changes: try again")
 
     async def _recall_all(self) -> None:
         async with self._admission:
@@ -256,13 +264,17 @@ class Mounts:
         if known is not None:
             return known
         if len(self._mounts) >= _SESSIONS_MAX:
-            raise Overloaded(f"{len(self._mounts)} mounts are connected or were lately; try again in a minute")
+            raise Overloaded(
+                f"{len(self._mounts)} mounts are connected or recently disconnected; try again in a minute"
+            )
         if hello.next_request != 1:
-            raise VolumeMismatch("this mount was away for too long and its session is closed; unmount and mount again")
+            raise VolumeMismatch(
+                "this mount was disconnected for too long and its session has expired; unmount and mount again"
+            )
         try:
             await self._metadata.perform(OpenSession(hello.session, hello.label, self._part.node))
         except NamespaceRefusal as refusal:
-            raise BadRequest("a session id that exists already") from refusal
+            raise BadRequest("the session id is already in use") from refusal
         mount = Mount(hello.session, hello.label)
         self._mounts[hello.session] = mount
         return mount
@@ -286,13 +298,13 @@ class Mounts:
         )
 
     async def _recall(self, mount: Mount) -> None:
-        """Take the right to cache back; a mount that does not answer is given up."""
+        """Recall a mount's exclusive caching right, and close its session if it does not respond."""
         if not mount.exclusive or mount.peer is None:
             return
         recalled = mount.recalled = trio.Event()
         mount.peer.push(Recall())
         self._recalls += 1
-        with trio.CancelScope(shield=True):  # who wants in may give up, but the other gives its caches up now
+        with trio.CancelScope(shield=True):  # the caller may be cancelled, but the recall has been sent
             with trio.move_on_after(_RECALL_S_MAX), DELAYS.during("recall", mount.label):
                 await recalled.wait()
             mount.exclusive = False
@@ -300,14 +312,14 @@ class Mounts:
             await self.close(mount)
 
     def disconnected(self, mount: Mount, peer: MountPeer) -> None:
-        """A connection ended; the session waits for the next."""
+        """Record that a connection ended. The session stays open for the mount to reconnect."""
         if mount.peer is peer:
             mount.peer, mount.has_hung_up = None, True
             mount.away_since = trio.current_time()
             mount.recalled.set()
 
     async def close(self, mount: Mount) -> None:
-        """End a session for good."""
+        """Close a session permanently."""
         mount.recalled.set()
         self._ended_at = trio.current_time()
         if self._mounts.pop(mount.session, None) is None:
@@ -319,7 +331,7 @@ class Mounts:
             mount.peer.disconnect()
 
     def closed(self, session: SessionId) -> None:
-        """The state has this session no more: if it was not we who ended it, this node was given up."""
+        """Drop a session that is no longer in the state, even if another node closed it."""
         mount = self._mounts.get(session)
         if mount is not None:
             self._forget(mount)
@@ -332,9 +344,9 @@ class Mounts:
             mount.peer.disconnect()
 
     def orphaned(self, numbers: tuple[InodeNumber, ...], by: SessionId) -> None:
-        """These lost their last name: tell everybody else here who may hold them."""
+        """Register inodes that lost their last link, and notify the other local mounts that may hold them."""
         if not self.loaded.is_set():
-            return  # nobody knows who may hold them: load() takes every orphan in
+            return  # the holders are not known yet; load() registers every orphan
         for number in numbers:
             self._orphans.add(number, self._mounts)
         for mount in self._mounts.values():
@@ -342,7 +354,7 @@ class Mounts:
                 mount.peer.push(Orphaned(numbers))
 
     async def run(self) -> None:
-        """Give up those who stay away, and recall who is exclusive when another region may change something."""
+        """Expire disconnected sessions, and recall an exclusive mount when another region may make changes."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.recalling.run)
             await self._look_on()
@@ -359,7 +371,7 @@ class Mounts:
                     await self.close(mount)
 
     def _grant(self, now: float) -> None:
-        """Give who is left alone what a mount has that has always been."""
+        """Make the sole remaining mount exclusive again."""
         if len(self._mounts) != 1 or self._admission.locked() or now - self._ended_at < _SETTLED_S:
             return
         (mount,) = self._mounts.values()
@@ -371,9 +383,10 @@ class Mounts:
 
 
 def _is_all_ours(state: State) -> bool:
-    """Whether no other region may change anything, and none is waited for: what a mount held back nobody would have.
+    """Return whether the realm configuration allows an exclusive mount.
 
-    Nor are there borders of realms: a mount does not know them, and would answer a rename that is refused there.
+    No other region may make changes or have to acknowledge them, since it would not see buffered writes. There must
+    also be no realm boundaries: a mount does not know them, and would acknowledge a rename that is later refused.
     """
     region = state.volume.region
     realms = region_rows.realms(state).values()
@@ -386,7 +399,7 @@ def _is_all_ours(state: State) -> bool:
 
 
 def _cut(problems: Sequence[str]) -> tuple[str, ...]:
-    """As many, and as much of each, as a Welcome has room for."""
+    """Truncate the list of problems, and each problem, to fit in a `Welcome`."""
     shown = tuple(shown_text(text)[:WELCOME_PROBLEM_CHARACTERS_MAX] for text in problems[:WELCOME_PROBLEMS_MAX])
     more = len(problems) - len(shown)
     return (*shown, f"{more} more: see `dwd status`") if more else shown

@@ -1,8 +1,9 @@
-"""Inodes without a name live while a mount holds them; this node's part: which of its own mounts may hold what.
+"""Tracking of the orphans (unlinked inodes) that this node's mounts may still hold open.
 
-Who may hold an orphan: every session of this node that was open when it lost its name, until that session says
-Release or is closed. After a restart: every session of this node in the state. What none of them holds is let go of:
-the leader is told (reaping.py), and told again until the inode is gone.
+An orphan may be held by every local session that was open when it was unlinked, until that session sends `Release` or
+is closed. After a restart, it may be held by every local session in the state. Once no local session holds an orphan,
+this node reports it to the leader (see `dwd.services.files.reaping`), and repeats the report until the inode is
+deleted.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -14,26 +15,26 @@ from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber, SessionId
 from dwd.services.metadata.metadata import Metadata
 
-_BATCH: Final = 1024  # told of at once
-_PAUSE_S: Final = 0.02  # lets a batch gather
-_AGAIN_S: Final = 5.0  # what was let go of and is still there is told again: the leader may be another by now
+_BATCH: Final = 1024  # orphans per report
+_PAUSE_S: Final = 0.02  # lets a batch accumulate
+_AGAIN_S: Final = 5.0  # resend interval for released orphans that still exist; the leader may have changed
 
-Tell: TypeAlias = Callable[[Sequence[InodeNumber]], Awaitable[None]]  # raises DwError: nobody leads, or it is away
+Tell: TypeAlias = Callable[[Sequence[InodeNumber]], Awaitable[None]]  # raises DwError if there is no reachable leader
 
 
 class Orphanage:
-    """Who holds what here; one task tells."""
+    """The local holders of each orphan, with a task that reports released orphans to the leader."""
 
     def __init__(self, metadata: Metadata, tell: Tell) -> None:
         self._metadata = metadata
         self._tell = tell
         self._holders: dict[InodeNumber, set[SessionId]] = {}
-        self._let_go: dict[InodeNumber, None] = {}  # in order; told or to be told, and not known to be gone
+        self._let_go: dict[InodeNumber, None] = {}  # ordered set of released orphans not yet known to be deleted
         self._news: list[InodeNumber] = []
         self._wake = trio.Event()
 
     def load(self, sessions: Iterable[SessionId]) -> None:
-        """At the start, or over another state: any session that is open may hold any orphan."""
+        """Assume that any open session may hold any orphan. Called at startup and after a state replacement."""
         self._holders.clear()
         self._let_go.clear()
         holders = list(sessions)
@@ -41,7 +42,7 @@ class Orphanage:
             self.add(number, holders)
 
     def add(self, number: InodeNumber, sessions: Iterable[SessionId]) -> None:
-        """An inode lost its last name while these sessions were open; told again of one that is known, do nothing."""
+        """Register an inode that was unlinked while these sessions were open. Known orphans are ignored."""
         if number in self._holders or number in self._let_go or not self._metadata.state.is_orphan(number):
             return
         self._holders[number] = set(sessions)
@@ -49,7 +50,7 @@ class Orphanage:
             self._free(number)
 
     def release(self, session: SessionId, numbers: Iterable[InodeNumber]) -> None:
-        """A session does not hold these."""
+        """Record that a session no longer holds these orphans."""
         for number in numbers:
             holders = self._holders.get(number)
             if holders is not None:
@@ -58,22 +59,22 @@ class Orphanage:
                     self._free(number)
 
     def release_all(self, session: SessionId) -> None:
-        """A session is closed."""
+        """Release all orphans of a closed session."""
         self.release(session, self.held_by(session))
 
     def held_by(self, session: SessionId) -> list[InodeNumber]:
-        """Orphans that a session may hold."""
+        """Return the orphans that a session may hold."""
         return [number for number, holders in self._holders.items() if session in holders]
 
     def gone(self, numbers: Iterable[InodeNumber]) -> None:
-        """These were reaped, or not quite: what is still there is told of again."""
+        """Forget the orphans that were reaped. Those reaped only in part are reported again."""
         for number in numbers:
             if not self._metadata.state.is_orphan(number):
                 self._holders.pop(number, None)
                 self._let_go.pop(number, None)
 
     def tell_again(self) -> None:
-        """Another node leads: it knows nothing of what was told."""
+        """Report all released orphans again, because a new leader does not know about them."""
         self._news = list(self._let_go)
         if self._news:
             self._wake.set()
@@ -88,7 +89,7 @@ class Orphanage:
         self._wake.set()
 
     async def run(self) -> None:
-        """Tell what nobody here holds, a batch at a time."""
+        """Report released orphans to the leader in batches until cancelled."""
         while True:
             with trio.move_on_after(_AGAIN_S if self._let_go else float("inf")) as waiting:
                 await self._wake.wait()
@@ -104,4 +105,4 @@ class Orphanage:
             try:
                 await self._tell(batch)
             except DwError:
-                return  # nobody hears it now: it is said again, with all the others
+                return  # no leader is reachable; everything is reported again later

@@ -1,4 +1,4 @@
-"""Read files: extents from the namespace, bytes from segments, zeros for holes and for nothing else."""
+"""File reads: extents come from the namespace and data from segments. Only holes read as zeros."""
 
 from collections.abc import Callable
 
@@ -13,20 +13,20 @@ from dwd.namespace.queries import extents_within
 from dwd.namespace.state import State
 from dwd.services.segments.segments import Segments
 
-_ATTEMPTS_MAX = 3  # a compactor may take a segment away between looking it up and reading it
+_ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the read
 
 
 class FileReader:
-    """Reads of whole byte ranges, from the state as it is at the time."""
+    """A reader of file byte ranges, based on the current state."""
 
     def __init__(self, state: State, segments: Segments, pause_s: Callable[[], float] = lambda: 0.0) -> None:
-        """`pause_s`: between two attempts; a state that follows a leader's must have time to do so."""
+        """Initialize the reader. `pause_s` gives the delay between attempts, for a follower to catch up."""
         self._state = state
         self._segments = segments
         self._pause_s = pause_s
 
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
-        """The bytes if all of them are in memory, else None. Raises NamespaceRefusal, BytesMissing."""
+        """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, BytesMissing."""
         length = self._length(number, offset, length)
         pieces: list[Buffer] = []
         position = offset
@@ -45,16 +45,16 @@ class FileReader:
         return joined(pieces)
 
     async def read(self, number: InodeNumber, offset: int, length: int) -> Buffer:
-        """The bytes; fewer than asked for only at the end of the file. Raises as read_pieces()."""
+        """Read a range, which is short only at the end of the file. Raises the same errors as `read_pieces`."""
         return joined(await self.read_pieces(number, offset, length))
 
     async def read_pieces(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
-        """The same as they were found, for who sends them on: to join them is to copy them.
+        """Read a range as a list of buffers, which avoids a copy when the caller only forwards them.
 
         Raises:
-            NamespaceRefusal: no such inode.
-            BytesMissing: some of them have not come to this region.
-            SegmentLost: some of them cannot be read or computed.
+            NamespaceRefusal: there is no such inode.
+            BytesMissing: some of the data has not been replicated to this region.
+            SegmentLost: some of the data can be neither read nor reconstructed.
         """
         for attempt in range(1, _ATTEMPTS_MAX + 1):
             try:
@@ -80,11 +80,11 @@ class FileReader:
         return pieces
 
     def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
-        """A list, for the state may change while its segments are read."""
+        """Return the extents as a list, because the state may change while their segments are read."""
         found = list(extents_within(self._state, number, offset, offset + length)) if length else []
         is_short = sum(extent.length for _, extent in found) < length
         if any(extent.missing for _, extent in found) or (is_short and self._is_being_copied(number)):
-            raise BytesMissing(f"bytes of inode {number} from {offset} on have not come to this region")
+            raise BytesMissing(f"data of inode {number} from offset {offset} has not been replicated to this region")
         return found
 
     def _is_being_copied(self, number: InodeNumber) -> bool:
@@ -96,12 +96,12 @@ class FileReader:
     def _segment(self, extent: Extent) -> Segment:
         found = self._state.find_segment(extent.segment)
         if found is None:
-            raise SegmentLost(f"segment {extent.segment:016x} was replaced while it was read")
+            raise SegmentLost(f"segment {extent.segment:016x} was replaced during the read")
         return found
 
 
 class SalvagingReader(FileReader):
-    """For copies that are set aside: zeros stand for what is missing, and who uses it says so."""
+    """A reader for salvaged copies that returns zeros for missing data. The caller must report the gaps."""
 
     def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
         return [one for one in extents_within(self._state, number, offset, offset + length) if not one[1].missing]

@@ -1,7 +1,7 @@
-"""Delete inodes that have no name and that no node holds for a mount of its own; on the leader.
+"""Deletion, on the leader, of orphans that no node's mounts still hold.
 
-Rules: an orphan goes when every node that has sessions in the state has let go of it, or has been away for long. A
-leader begins with knowing nothing: nodes say it again.
+An orphan is deleted when every node with sessions has released it or has been offline for a long time. A new leader
+starts with no knowledge of releases; the nodes report them again.
 """
 
 from collections import deque
@@ -18,13 +18,13 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.services.timing.haste import Courtesy
 
 _BATCH: Final = 256  # orphans reaped by one command
-_REST: Final = 2.0  # times what a part of a file with many extents took, before its next one
-_GIVEN_S: Final = 0.25  # more, while programs wait for syncs
-_LOOK_S: Final = 1.0  # at orphans that wait for nodes whose sessions may have been closed, or that stay away
+_REST: Final = 2.0  # pause between parts of a file with many extents, as a multiple of the last part's time
+_GIVEN_S: Final = 0.25  # extra pause while applications are waiting for syncs
+_LOOK_S: Final = 1.0  # recheck interval for orphans held by nodes that may have gone offline or closed sessions
 
 
 def holding_nodes(state: State) -> set[NodeId]:
-    """The nodes on which sessions of mounts hang; those of before there were several are the first node's."""
+    """Return the nodes that have mount sessions. A session without a node belongs to the first node."""
     return {record.node or FIRST_NODE for _, record in state.sessions() if not record.daemon}
 
 
@@ -33,21 +33,21 @@ def _nobody_keeps(_: InodeNumber) -> bool:
 
 
 class Reaper:
-    """One task."""
+    """The leader task that deletes released orphans."""
 
     def __init__(self, metadata: Metadata, holding: Callable[[], Collection[NodeId]]) -> None:
-        """`holding`: the nodes that have sessions which may hold orphans."""
+        """Initialize the reaper. `holding` returns the nodes whose sessions may hold orphans."""
         self._metadata = metadata
         self._holding = holding
         self._courtesy = Courtesy(metadata.haste)
-        self._let_go: dict[InodeNumber, set[NodeId]] = {}  # of those that wait for other nodes
+        self._let_go: dict[InodeNumber, set[NodeId]] = {}  # for each pending orphan, the nodes that released it
         self._free: deque[InodeNumber] = deque()
         self._wake = trio.Event()
         self._keeps: Callable[[InodeNumber], bool] = _nobody_keeps
         self.reaped = 0
 
     def let_go(self, node: NodeId, numbers: Iterable[InodeNumber]) -> None:
-        """A node holds these for none of its mounts. Said again, it does no harm."""
+        """Record that none of a node's mounts holds these orphans. This is idempotent."""
         holding = self._holding()
         for number in numbers:
             if not self._metadata.state.is_orphan(number):
@@ -64,12 +64,12 @@ class Reaper:
             self._free.append(number)
 
     def free(self, numbers: Iterable[InodeNumber]) -> None:
-        """These were kept, and are so no longer."""
+        """Queue orphans that `keeps` had retained for deletion."""
         self._free.extend(numbers)
         self._wake.set()
 
     def look(self) -> None:
-        """Sessions may have been closed: what waited for their nodes only is free."""
+        """Queue the orphans that were waiting only for nodes that no longer hold any."""
         holding = self._holding()
         for number in [number for number, nodes in self._let_go.items() if nodes.issuperset(holding)]:
             self._release(number)
@@ -78,9 +78,9 @@ class Reaper:
         return len(self._let_go) + len(self._free)
 
     async def run(self, keeps: Callable[[InodeNumber], bool] = _nobody_keeps) -> None:
-        """Reap what nobody holds, a batch at a time. Begun anew, it knows nothing.
+        """Delete released orphans in batches until cancelled. Each run starts with no known releases.
 
-        `keeps`: whether one that no node holds has to wait for free().
+        `keeps` returns whether a released orphan must be retained until `free` is called for it.
         """
         self._keeps = keeps
         self._let_go.clear()
@@ -95,7 +95,7 @@ class Reaper:
             self._courtesy.caught_up()
 
     async def reap_batch(self) -> None:
-        """Reap some of what nobody holds; an inode with many extents takes several turns."""
+        """Delete one batch of released orphans. An inode with many extents takes several batches."""
         batch = tuple(self._free.popleft() for _ in range(min(_BATCH, len(self._free))))
         began = trio.current_time()
         done = await self._metadata.perform(Reap(batch))

@@ -1,11 +1,12 @@
-"""Who waits for leases of others, and how they end: recalled by the log, told to their holders, revoked if need be.
+"""Lease recall: requests wait while conflicting leases are recalled through the log and, if needed, revoked.
 
-Every node does the same: it recalls what its own mounts wait for, tells its own mounts what is recalled, and revokes
-what stays so. A holder relies on a lease for LEASE_TERM_S from when it last asked whether it stands; so after a recall
-it is over within that time, whatever became of the holder. Time is counted in looks, each behind a fresh read: a node
-that was stopped, or a cluster without a leader, has not waited, for the holder could not have answered.
+Every node recalls the leases that its own mounts wait for, notifies its own mounts of recalls, and revokes leases that
+are not returned. A holder relies on a lease for `LEASE_TERM_S` after it last validated it, so a recalled lease expires
+within that time whatever has happened to the holder.
 
-Bound: _WAITING_MAX requests wait; more are refused.
+Time is counted in polls, each following a fresh read. Time during which this node was stopped or the cluster had no
+leader does not count, because the holder could not have responded. At most `_WAITING_MAX` requests wait; further ones
+are refused.
 """
 
 import logging
@@ -31,9 +32,9 @@ from dwd.services.timing.delays import DELAYS, Delaying
 from dwd.wire.messages import LeasesRecalled, Push
 
 _LOOK_S: Final = 0.1
-_TERM_LOOKS: Final = math.ceil(1.25 * LEASE_TERM_S / _LOOK_S)  # the holder's clock may be slower by so much
-_SILENT_LOOKS: Final = 100  # of the holder of a write lease: what it has not sent may be lost
-_SENDING_LOOKS_MAX: Final = 600  # of one that says that it is still sending
+_TERM_LOOKS: Final = math.ceil(1.25 * LEASE_TERM_S / _LOOK_S)  # allows for a slower clock at the holder
+_SILENT_LOOKS: Final = 100  # limit for a silent write lease holder, whose unsent changes may be lost
+_SENDING_LOOKS_MAX: Final = 600  # limit for a holder that reports it is still flushing
 _WAITING_MAX: Final = 4096
 
 Obstacles: TypeAlias = Callable[[], set[LeaseId]]
@@ -45,23 +46,23 @@ class Holders(Protocol):
     """The mounts of this node."""
 
     def tell(self, session: SessionId, message: Push) -> None:
-        """Say something to one, if it is connected here."""
+        """Push a message to a mount if it is connected to this node."""
 
     def has_hung_up(self, session: SessionId) -> bool:
-        """Whether it was connected to this process and is not: one that lives is back within a second."""
+        """Return whether a mount has disconnected from this process. A live one reconnects within a second."""
 
 
 @attrs.define(eq=False)
 class _Waiter:
     obstacles: Obstacles
-    go_on: Callable[[], None]  # raises DwError: not now
+    go_on: Callable[[], None]  # raises DwError if it must be retried later
     delay: Delaying
-    known: set[LeaseId]  # of its obstacles: to find those of a listing takes milliseconds
+    known: set[LeaseId]  # cached obstacles: computing them for a listing takes milliseconds
 
 
 @attrs.define(eq=False)
 class _Recall:
-    """In looks since this node knows of it."""
+    """The timers of one recall, counted in polls since this node learned of it."""
 
     age: int = 0
     silence: int = 0
@@ -69,47 +70,50 @@ class _Recall:
 
 
 class Recalling:
-    """All who wait at this node, and all leases that are recalled."""
+    """The requests waiting for leases on this node, and the leases being recalled."""
 
     def __init__(self, metadata: Metadata, holders: Holders) -> None:
         self._metadata = metadata
         self._holders = holders
         self._waiting: list[_Waiter] = []
-        self._proposed: set[LeaseId] = set()  # to be recalled or revoked, and no outcome yet
+        self._proposed: set[LeaseId] = set()  # recall or revocation proposed, outcome pending
         self._recalls: dict[LeaseId, _Recall] = {}
         self._changed = trio.Event()
         self._recalled = trio.Event()
-        self.recalls = 0  # that this node asked for, since the start
+        self.recalls = 0  # recalls requested by this node since startup
 
     def submit(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
-        """As Metadata.ask, when no lease is in the way. Nothing is withdrawn: a copy may be in a log already."""
-        if not asked.stamp and self._in_the_way(asked):  # the log would say the same
+        """Submit a request like `Metadata.ask`, once no lease conflicts with it.
+
+        A request is never withdrawn, because a copy of it may already be in a log.
+        """
+        if not asked.stamp and self._in_the_way(asked):  # the state machine would refuse it
             self.when_clear(partial(self._in_the_way, asked), partial(self._submit, asked, done))
         else:
             self._submit(asked, done)
 
     def _submit(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
-        """No closures that name each other: only the collector would free them, and all that a request holds."""
+        """Submit a request. Mutually referencing closures would keep it in memory until the next GC cycle."""
         self._metadata.ask(asked, partial(self._heard, asked, done))
 
     def _heard(self, asked: Asked, done: Callable[[Outcome], None], outcome: Outcome) -> None:
-        if outcome == leases.LEASED:  # a lease came between: these are few
+        if outcome == leases.LEASED:  # rare: a lease was granted in the meantime
             self._wait(partial(self._in_the_way, asked), partial(self._submit, asked, done))
         else:
             done(outcome)
 
     def when_clear(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
-        """Recall leases, and call `go_on` in a turn in which there is none. Raises Overloaded."""
+        """Recall conflicting leases and call `go_on` as soon as none remains. Raises Overloaded."""
         if len(self._waiting) >= _WAITING_MAX:
-            raise Overloaded(f"{_WAITING_MAX} requests wait for mounts to return their leases; try again later")
+            raise Overloaded(f"{_WAITING_MAX} requests are waiting for mounts to return their leases; try again later")
         self._wait(obstacles, go_on)
 
     def look(self) -> None:
-        """Leases have been recalled, or have ended; or a holder is back."""
+        """Signal that leases were recalled or have ended, or that a holder has reconnected."""
         self._changed.set()
 
     def heard_of(self, session: SessionId) -> None:
-        """A holder returns leases, or says that it is still sending."""
+        """Record that a holder has returned leases or reported that it is still flushing."""
         known = leases.table(self._metadata.state).by_id
         for lease, recall in self._recalls.items():
             if lease in known and known[lease].session == session:
@@ -117,7 +121,7 @@ class Recalling:
         self.look()
 
     async def run(self) -> None:
-        """For ever; it rests while nobody waits and nothing is recalled."""
+        """Process recalls until cancelled, sleeping while there are no waiters and no recalls."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._count_looks)
             while True:
@@ -147,7 +151,7 @@ class Recalling:
         return "" if session is None else session.label
 
     def _go_on(self) -> set[LeaseId]:
-        """Let those go on who can; what the others wait for."""
+        """Resume the waiters that can proceed, and return the leases that the others wait for."""
         waiting, self._waiting = self._waiting, []
         wanted: set[LeaseId] = set()
         for waiter in waiting:
@@ -162,7 +166,7 @@ class Recalling:
         return record is not None and record.standing is not LeaseStanding.REVOKED
 
     def _among_regions(self) -> set[LeaseId]:
-        """What other regions ship waits for nobody: where there are some, no lease stands."""
+        """Return all leases if the volume is multi-region, where replicated changes cannot wait for recalls."""
         state = self._metadata.state
         return set(leases.table(state).by_id) if state.volume.region else set()
 
@@ -172,7 +176,7 @@ class Recalling:
         self.recalls += len(self._propose(RecallLeases, held))
 
     def _propose(self, command: type[RecallLeases | RevokeLeases], some: list[LeaseId]) -> tuple[LeaseId, ...]:
-        """Those of them that are not on their way already; what fails, or has no room, is left to the next look."""
+        """Propose the command for the leases not yet pending. Failures and overflow wait for the next poll."""
         ids = tuple(sorted(set(some) - self._proposed)[:LEASE_IDS_MAX])
         if not ids:
             return ()
@@ -185,7 +189,7 @@ class Recalling:
         return ids
 
     def _tell_holders(self) -> None:
-        """At each look anew: a holder may have been away. Also of what is revoked: it may never have heard of that."""
+        """Notify holders of recalled and revoked leases, at every poll, since they may have been offline."""
         table = leases.table(self._metadata.state)
         self._recalls = {lease: self._recalls.get(lease) or _Recall() for lease in table.recalled}
         by_holder: dict[SessionId, list[LeaseId]] = {}
@@ -218,15 +222,13 @@ class Recalling:
         records = [table.by_id[lease] for lease in recalls if lease in table.recalled]
         over = [one for one in records if self._is_over(one, recalls[one.id]) and one.id not in self._proposed]
         for one in over:
-            what = "; what it has not sent under it may be lost" if one.writes else ""
-            log.warning(
-                "the mount %s does not return lease %d: it is revoked%s", self._holder_of({one.id}), one.id, what
-            )
+            what = "; changes not yet sent under it may be lost" if one.writes else ""
+            log.warning("mount %s did not return lease %d: revoking it%s", self._holder_of({one.id}), one.id, what)
         self._propose(RevokeLeases, [one.id for one in over])
         self._metadata.pump()
 
     def _is_over(self, record: LeaseRecord, recall: _Recall) -> bool:
-        """After one more look."""
+        """Count one more poll and return whether the recall has timed out."""
         recall.age += 1
         recall.silence += 1
         recall.absence = recall.absence + 1 if self._holders.has_hung_up(record.session) else 0

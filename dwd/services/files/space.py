@@ -1,10 +1,10 @@
-"""How much room there is, and who may still use it.
+"""Free space accounting and admission of writes.
 
-True figures for statfs, a clean ENOSPC, and a volume that stays deletable when it is full. Whoever asks gets the
-figures of the last measurement, less what was stored since: bricks are measured by a task, for a disk may hang.
+It provides accurate statfs values and a clean ENOSPC, and keeps deletion possible on a full volume. Because a disk may
+hang, a background task measures the bricks; callers get the last measurement minus what was stored since.
 
-What is removed is no file any more, and its room on the bricks is free a while later. So that the volume does not seem
-to shrink meanwhile, its size is at least that of the last measurement when nothing was being removed.
+Deleted data stops counting as used before its space on the bricks is reclaimed. So that the volume does not appear to
+shrink meanwhile, its size is at least that of the last measurement taken with no deletion pending.
 """
 
 from collections.abc import Callable, Iterator
@@ -23,28 +23,28 @@ from dwd.ports import BrickSpace
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.timing.beats import until_next_beat
 
-# On the device of DATA: the next WAL files, the store's growth and a compaction must fit even when files may
-# not grow any more, or nothing could be deleted.
+# Reserved on the data directory's device. New WAL files, store growth and a compaction must fit even when files can no
+# longer grow, or nothing could be deleted.
 METADATA_RESERVE_BYTES = 48 * MIB
-METADATA_FLOOR_BYTES = 20 * MIB  # below this nothing new is named; removing goes on
-_FLUSH_COST = 3  # times what is pending: in the log, in the store's own log, and in the store
+METADATA_FLOOR_BYTES = 20 * MIB  # below this nothing new is created, but deletion still works
+_FLUSH_COST = 3  # pending bytes are written to the WAL, the store's own log and the store
 _FRESH_S = 0.1
-_PLENTY_BYTES = 16 * GIB  # with so much left, figures may be
-_FRESH_WITH_PLENTY_S = 1.0  # old: no disk takes that much meanwhile, and to measure six bricks costs milliseconds
-_ROOMY_BYTES = 2 * GIB  # some seconds of the quickest stream
-_PERIOD_S = 10.0  # between two measurements that nobody asked for
+_PLENTY_BYTES = 16 * GIB  # with this much free space, the longer maximum age below applies
+_FRESH_WITH_PLENTY_S = 1.0  # no disk fills that much in this time, and measuring six bricks takes milliseconds
+_ROOMY_BYTES = 2 * GIB  # several seconds of the fastest write stream
+_PERIOD_S = 10.0  # interval between unrequested measurements
 
 
 @attrs.frozen
 class Room:
-    """Bytes of file data at the volume's protection, and what metadata has."""
+    """Free bytes for file data at the volume's protection, and for metadata."""
 
     available: int
     metadata_free: int
 
 
 class SpaceKeeper:
-    """Watches the devices of bricks and metadata."""
+    """The tracker of free space on the brick and metadata devices."""
 
     def __init__(
         self,
@@ -60,10 +60,10 @@ class SpaceKeeper:
         self._metadata_space = metadata_space
         self._pending_bytes = pending_bytes
         self._looked = self._asked_at = float("-inf")
-        self._asked = trio.Event()  # somebody wants figures that are younger
+        self._asked = trio.Event()  # set to request a new measurement
         self._being_stored = 0
-        self._stored = 0  # ever
-        self._stored_before = 0  # the bricks were measured
+        self._stored = 0  # total since startup
+        self._stored_before = 0  # value of _stored at the last measurement
         self._metadata_free = 0
         self._available = 0
         self._settled_total = 0
@@ -72,10 +72,10 @@ class SpaceKeeper:
         self._count()
 
     def room(self) -> Room:
-        """What is there now, as far as it is ours; what others put on the devices shows once they are measured.
+        """Return the free space, and request a new measurement if the last one is old.
 
-        That is hardly more than a tenth of a second ago while somebody asks (a second where there is plenty), and ten
-        otherwise.
+        This node's writes are reflected immediately, other use of the devices after the next measurement. While there
+        are callers, measurements are about 0.1 s apart (1 s if space is plentiful); otherwise they are 10 s apart.
         """
         now = trio.current_time()
         if now - self._asked_at > (_FRESH_S if self._available < _PLENTY_BYTES else _FRESH_WITH_PLENTY_S):
@@ -84,20 +84,20 @@ class SpaceKeeper:
         return self.last_room()
 
     def last_room(self) -> Room:
-        """The same for who only watches: bricks are not measured for it, so it may be ten seconds old."""
+        """Return the free space without requesting a measurement, so the value may be ten seconds old."""
         self._look(trio.current_time())
-        if self._outdated.is_set():  # the first store after a roomy brick came back must not be refused
+        if self._outdated.is_set():  # a write just after a brick with free space returns must not be refused
             self._outdated = self._bricks.changed
             self._count()
         return Room(self._left, self._metadata_free)
 
     def total(self) -> int:
-        """Bytes of file data that there are and that still fit, with what is being removed."""
+        """Return the volume's capacity in bytes of file data: used, free and still being reclaimed."""
         return max(self._settled_total, self._state.volume.used + self.room().available)
 
     @property
     def is_roomy(self) -> bool:
-        """Whether nobody will miss it if room is won back somewhat later."""
+        """Whether there is so much free space that reclaiming more can wait."""
         return min(self._left, self._metadata_free) >= _ROOMY_BYTES
 
     @property
@@ -106,24 +106,24 @@ class SpaceKeeper:
         return max(0, self._available - unseen)
 
     def _look(self, now: float) -> None:
-        """See what metadata has, unless that was just done."""
+        """Measure the free space for metadata, unless that was just done."""
         if now - self._looked > _FRESH_S:
             self._looked = now
-            metadata = self._metadata_space()  # the data folder's own disk: the log is on it
+            metadata = self._metadata_space()  # the data directory's disk, which holds the log
             self._bricks.keep_back(metadata.device, METADATA_RESERVE_BYTES)
             self._metadata_free = metadata.free
 
     def forget(self) -> None:
-        """Measure afresh now: something was freed."""
+        """Request a new measurement because space was freed."""
         self._looked = float("-inf")
         self._asked.set()
 
     async def run(self) -> None:
-        """Measure for ever."""
+        """Measure periodically and on request until cancelled."""
         while True:
             with until_next_beat(_PERIOD_S):
                 await self._asked.wait()
-            self._asked, self._asked_at = trio.Event(), trio.current_time()  # who asks at this beat is served, too
+            self._asked, self._asked_at = trio.Event(), trio.current_time()  # also serves requests in this tick
             await self.measure()
 
     async def measure(self) -> None:
@@ -136,16 +136,16 @@ class SpaceKeeper:
             self._settled_total = self._state.volume.used + self._left
 
     def fits(self, length: int) -> bool:
-        """Whether there is room for so many bytes of file data now."""
+        """Return whether `length` bytes of file data fit now."""
         return length <= self.room().available
 
     @contextmanager
     def room_for(self, length: int) -> Iterator[None]:
-        """Claim room for so many bytes of file data while they are stored. Raises NoSpace."""
+        """Reserve space for `length` bytes of file data while they are written. Raises NoSpace."""
         available = self.room().available
         if length > available:
             raise NoSpace(
-                f"{length} bytes do not fit: the bricks have room for {available} more; delete files or add a brick"
+                f"{length} bytes do not fit: the bricks have {available} bytes free; delete files or add a brick"
             )
         self._being_stored += length
         try:
@@ -155,17 +155,20 @@ class SpaceKeeper:
             self._stored += length
 
     def check_metadata(self) -> None:
-        """May something new be named? Raises NoSpace."""
-        self._look(trio.current_time())  # bricks are not asked: those of other nodes cost calls
+        """Raise NoSpace if there is too little metadata space to create anything new."""
+        self._look(trio.current_time())  # skips the bricks: remote ones would cost RPCs
         free = self._metadata_free
         if free < METADATA_FLOOR_BYTES + _FLUSH_COST * self._pending_bytes():
-            raise NoSpace(f"the device of the data folder has {free} bytes left, which removing needs; free some there")
+            raise NoSpace(
+                f"the data directory's device has only {free} bytes left, which are reserved for deletions; free some "
+                "space on it"
+            )
 
     def _count(self) -> None:
-        """What fits at the strongest protection that the bricks with room allow now, which is what write() takes.
+        """Compute the space available at the strongest protection that the non-full bricks allow, as writes do.
 
-        Nothing fits where too few have room for the margin. Where no brick takes anything, and not for want of room,
-        the volume is not full: the figure stays, and who stores is told what is wrong with the bricks.
+        It is zero if too few bricks have space for the required redundancy. If no brick is writable for other reasons,
+        the volume is not full: the value is kept, and a write fails with the actual brick error.
         """
         rooms, writable = self._bricks.rooms(), self._bricks.writable()
         takers = [candidate for candidate in writable if candidate.brick in rooms]

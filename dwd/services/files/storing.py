@@ -1,4 +1,4 @@
-"""Store bytes of files: into a segment on the bricks, or inline in the log; then name them by a command."""
+"""File writes: data goes into a segment on the bricks or inline into the log, and a command then commits it."""
 
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -26,14 +26,14 @@ from dwd.wire.messages import Store
 
 @attrs.frozen
 class Eventually:
-    """Which bytes need no more than the leader's disk, and how a mount hears that they are there (ADR 32)."""
+    """Early acknowledgment hooks: which data needs only the leader's disk, and how to tell a mount (ADR 32)."""
 
     suffices: Callable[[Iterable[FileData]], bool]
     tell: Callable[[SessionId, RequestNumber], None]
 
 
 class FileWriter:
-    """Performs Store requests."""
+    """The handler of `Store` requests."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class FileWriter:
         recalling: Recalling | None = None,
         eventually: Eventually | None = None,
     ) -> None:
-        """Without `recalling` it is for mounts of other regions: where there are some, there are no leases."""
+        """Initialize the writer. Omit `recalling` for mounts of other regions, where leases are not used."""
         self._ask = metadata.ask if recalling is None else recalling.submit
         self._metadata = metadata
         self._segments = segments
@@ -51,13 +51,13 @@ class FileWriter:
         self._eventually = eventually
 
     async def store(self, session: SessionId, request: Store, payload: Writable, length: int) -> Outcome:
-        """Store a request's payload, which has room for padding behind its `length` bytes.
+        """Store a request's payload, which must have space for padding after its `length` bytes.
 
-        When this returns it survives a crash of the daemon.
+        Once this returns, the data survives a crash of the daemon.
 
         Raises:
-            BadRequest: see check_store().
-            NoSpace, BrickFault: nothing changed.
+            BadRequest: see `check_store`.
+            NoSpace, BrickFault: nothing was changed.
         """
         check_store(request, length)
         outcome = self._metadata.recalled(session, request.request)
@@ -67,11 +67,11 @@ class FileWriter:
             return await self._store_segment(session, request, payload, length)
 
     def store_inline(self, session: SessionId, request: Store, done: Callable[[Outcome], None]) -> None:
-        """Store a request that has no payload; `done` is called with its outcome, at the next pump() or later.
+        """Store a request without a payload. `done` receives the outcome at the next `pump` or later.
 
         Raises:
-            BadRequest: see check_store().
-            NoSpace: nothing changed.
+            BadRequest: see `check_store`.
+            NoSpace: nothing was changed.
         """
         check_store(request, 0)
         outcome = self._metadata.recalled(session, request.request)
@@ -90,19 +90,20 @@ class FileWriter:
         return outcome
 
     def _protection_of(self, request: Store) -> Protection:
-        """The strongest of its files': a mount puts only bytes of one protection together, as far as it knows."""
+        """Return the strongest protection among the request's files; a mount tries to group equal ones."""
         state, default = self._metadata.state, self._segments.protection
         return strongest((effective(state, file.number, default) for file in request.files if file.ranges), default)
 
     async def _settle(self, segment: Segment) -> None:
-        """A retry that was answered from memory, or a refusal, leaves shards that no record names."""
+        """Remove the segment's shards if no record references them, as after a refusal or a duplicate retry."""
         if not self._metadata.state.names_segment(segment.id):
             await self._segments.abandon((segment,))
 
     async def _commit(self, session: SessionId, request: Store, segment: Segment) -> Outcome:
-        """Have the segment named.
+        """Commit the segment to the metadata.
 
-        It is in flight until the outcome is known, whether or not somebody waits: the command may be in a log.
+        It stays in flight until the outcome is known, even if the caller is cancelled, because the command may be in a
+        log.
         """
         finished = trio.Event()
         outcomes: list[Outcome] = []

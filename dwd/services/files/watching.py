@@ -1,4 +1,4 @@
-"""Who has to hear of a command that was applied here, whoever asked for it: on every node the same."""
+"""Dispatch of applied commands to local services, on every node and regardless of who proposed them."""
 
 from collections.abc import Callable
 
@@ -24,7 +24,7 @@ from dwd.services.files.orphans import Orphanage
 
 @attrs.define(eq=False)
 class Watching:
-    """Called after each command, in order; nobody that it tells may wait."""
+    """An observer called after each applied command, in order. Its callbacks must not block."""
 
     mounts: Mounts
     orphans: Orphanage
@@ -34,7 +34,7 @@ class Watching:
     regions_changed: Callable[[], None]
 
     def applied(self, command: Command, outcome: Outcome) -> None:
-        """Tell them."""
+        """Notify the services affected by a command."""
         self.mounts.lasting.end()
         if not isinstance(outcome, Done):
             return
@@ -67,7 +67,7 @@ class Watching:
                 pass
 
     def replaced(self) -> None:
-        """The whole state is another."""
+        """Notify all services that the entire state was replaced."""
         self.mounts.reload()
         self.roster.call()
         self.nodes_changed()

@@ -1,1 +1,1 @@
-"""Segments read, written and made anew over the bricks."""
+"""Erasure-coded segment reads, writes and rebuilds across bricks."""

@@ -1,6 +1,6 @@
-"""Shards that were computed, kept for the next reads of a stream: a shard never changes, so they are never stale.
+"""A cache of reconstructed shards for sequential reads.
 
-Rules: bounded by bytes; the least recently read goes first.
+Shards are immutable, so entries never go stale. The cache is limited in bytes and evicts the least recently read entry.
 """
 
 from collections import OrderedDict
@@ -12,23 +12,23 @@ from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.units import KIB, MIB
 
 _BYTES_MAX: Final = 32 * MIB
-_ASKED_MAX: Final = 256  # shards of which we know that they were asked for
-_STREAM_BYTES: Final = 64 * KIB  # of one read: from here on a read at a shard's start is taken for a stream's
+_ASKED_MAX: Final = 256  # recently requested shards that are remembered
+_STREAM_BYTES: Final = 64 * KIB  # a read of at least this size at the start of a shard counts as sequential
 
 _Key: TypeAlias = tuple[SegmentId, ShardIndex]
 
 
 class ComputedShards:
-    """Whole bodies of shards."""
+    """An LRU cache of complete shard bodies."""
 
     def __init__(self) -> None:
         self._bodies: OrderedDict[_Key, Buffer] = OrderedDict()
         self._asked: OrderedDict[_Key, None] = OrderedDict()
         self._bytes = 0
-        self.any = False  # whether it is worth looking: nobody pays for this while all bricks are well
+        self.any = False  # lets readers skip the lookup while all bricks are healthy
 
     def find(self, segment: SegmentId, part: ShardRange) -> Buffer | None:
-        """A range of a shard, if it is kept."""
+        """Return a range of a cached shard, or None."""
         body = self._bodies.get((segment, part.index))
         if body is None:
             return None
@@ -36,7 +36,7 @@ class ComputedShards:
         return memoryview(body)[part.offset : part.offset + part.length]
 
     def keep(self, segment: SegmentId, index: ShardIndex, body: Buffer) -> None:
-        """Keep a whole shard."""
+        """Cache a complete shard body."""
         key = (segment, index)
         self._bytes += held_by(body) - held_by(self._bodies.get(key, b""))
         self._bodies[key] = body
@@ -45,7 +45,7 @@ class ComputedShards:
             self._bytes -= held_by(self._bodies.popitem(last=False)[1])
 
     def is_streamed(self, segment: SegmentId, part: ShardRange) -> bool:
-        """Whether a shard is worth computing whole: it is read from its start, or was asked for before."""
+        """Return whether to reconstruct the whole shard: it is read from its start, or was requested before."""
         key = (segment, part.index)
         known = key in self._asked
         self._asked[key] = None

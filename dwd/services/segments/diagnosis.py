@@ -1,8 +1,8 @@
-"""What is wrong with a segment, from where its shards are said to be and how those bricks are.
+"""Diagnosis of a segment from its recorded shard locations and the condition of those bricks.
 
-Rules: a brick that is merely away is expected back for a grace: its shards count as missing for the urgency of others,
-but are not built anew. What a census misses on a brick that is here is a suspicion, to be looked at before anything
-is done: the census is of a moment.
+An offline brick is expected back within a grace period. Its shards count as missing when ranking urgency, but are not
+rebuilt. A shard absent from an online brick's inventory is only suspect and must be checked first, because the
+inventory may be out of date.
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,75 +20,75 @@ from dwd.placement.rendezvous import Candidate
 from dwd.services.bricks.bricks import Bricks
 from dwd.services.bricks.census import Census
 
-LEAVING: Final = 1_000  # urgency of what is whole but on an ejected brick: after all that is not whole
-FALLBACK: Final = 2_000  # and of what is whole but at a weaker mode
+LEAVING: Final = 1_000  # urgency of a complete segment on an ejected brick: after all degraded ones
+FALLBACK: Final = 2_000  # urgency of a complete segment with weaker protection than wanted
 
 
 class Whereabouts(Enum):
-    """What being on a brick means for a shard."""
+    """The availability of a shard, as implied by its brick."""
 
     HERE = "here"
-    AWAY = "away"  # expected back
-    GONE = "gone"  # for good, or for too long
-    LEAVING = "leaving"  # here, on a brick that is given up
+    AWAY = "away"  # offline, but expected back
+    GONE = "gone"  # removed, or offline for too long
+    LEAVING = "leaving"  # readable, but on an ejected brick
 
 
 @attrs.frozen
 class Diagnosis:
-    """A segment that is not as it is meant to be."""
+    """The defects of one segment."""
 
     segment: Segment
     gone: frozenset[ShardIndex] = frozenset()
     away: frozenset[ShardIndex] = frozenset()
-    suspects: frozenset[ShardIndex] = frozenset()  # on a brick that is here, and probably not there
+    suspects: frozenset[ShardIndex] = frozenset()  # probably missing from an online brick
     leaving: frozenset[ShardIndex] = frozenset()
 
     @property
     def margin(self) -> int:
-        """Shards that may still be lost; below 0: it cannot be read."""
+        """The number of further shards that can be lost; negative if the segment is unreadable."""
         return self.segment.protection.m - len(self.gone) - len(self.away) - len(self.suspects)
 
     @property
     def is_lost(self) -> bool:
-        """Whether it cannot be read now, for all that is known."""
+        """Whether the segment is known to be unreadable at present."""
         return self.margin < 0 and not self.suspects
 
     @property
     def urgency(self) -> int:
-        """The less, the sooner."""
+        """The healing priority; lower values go first."""
         if self.gone or self.suspects:
             return max(0, self.margin)
         return LEAVING if self.leaving else FALLBACK
 
     @property
     def is_degraded(self) -> bool:
-        """Whether it has fewer shards than it is to have."""
+        """Whether any shard is missing, offline or suspect."""
         return bool(self.gone or self.away or self.suspects)
 
     @property
     def needs_work(self) -> bool:
-        """Whether healing has anything to do for it, once there is a brick for it."""
+        """Whether healing can improve the segment, given a target brick."""
         at_fallback = self.segment.wanted is not None and not self.away
         return not self.is_lost and bool(self.gone or self.suspects or self.leaving or at_fallback)
 
     @property
     def bad(self) -> frozenset[ShardIndex]:
-        """What is to get a place: sound shards only as far as the others are enough to read it without them."""
+        """The shards to rebuild. Intact ones are included only while the rest suffice to read the segment."""
         worse = self.gone | self.suspects
         spare = max(0, self.segment.protection.m - len(worse) - len(self.away))
         return worse | frozenset(sorted(self.leaving)[:spare])
 
 
 class Diagnostician:
-    """Judges segments by the bricks as they are now."""
+    """A classifier of segments based on the current state of the bricks."""
 
     def __init__(self, bricks: Bricks, grace_s: float) -> None:
         self._bricks = bricks
         self._grace_s = grace_s
-        self.censuses: dict[BrickId, Census] = {}  # of bricks that are to be compared with the records
+        self.censuses: dict[BrickId, Census] = {}  # inventories of bricks to compare with the records
 
     def whereabouts(self) -> Mapping[BrickId, Whereabouts]:
-        """Of all bricks that are known; any other is gone."""
+        """Return the availability of every known brick. An unknown brick counts as gone."""
         now = trio.current_time()
         return {number: self._where(number, record, now) for number, record in self._bricks.records().items()}
 
@@ -99,7 +99,7 @@ class Diagnostician:
         return Whereabouts.AWAY if expected else Whereabouts.GONE
 
     def next_grace_s(self) -> float:
-        """Seconds until the next brick that is away is given up; infinite if there is none."""
+        """Return the seconds until the next offline brick's grace period ends, or infinity."""
         now = trio.current_time()
         ends = [
             self._bricks.condition(number).since + self._grace_s - now
@@ -109,7 +109,7 @@ class Diagnostician:
         return min(ends, default=float("inf"))
 
     def diagnose(self, segment: Segment, whereabouts: Mapping[BrickId, Whereabouts]) -> Diagnosis | None:
-        """What is wrong with it; None: nothing."""
+        """Return the segment's diagnosis, or None if it is healthy."""
         places = [whereabouts.get(brick, Whereabouts.GONE) for brick in segment.bricks]
         suspects = self.suspects(segment) if self.censuses else frozenset()
         if segment.wanted is None and not suspects and places.count(Whereabouts.HERE) == len(places):
@@ -128,7 +128,7 @@ class Diagnostician:
         )
 
     def suspects(self, segment: Segment) -> frozenset[ShardIndex]:
-        """What is not there, by the censuses of bricks that are here. Any thread may ask."""
+        """Return the shards absent from the inventories of online bricks. Safe to call from any thread."""
         return frozenset(
             ShardIndex(index)
             for index, brick in enumerate(segment.bricks)
@@ -138,14 +138,14 @@ class Diagnostician:
         )
 
     def found(self, segment: SegmentId, shards: Iterable[tuple[ShardIndex, BrickId]]) -> None:
-        """These are on their bricks, whatever a census said."""
+        """Record that these shards exist, correcting the inventories."""
         for index, brick in shards:
             if brick in self.censuses:
                 self.censuses[brick].add(segment, index)
 
 
 def candidates(bricks: Bricks, *, within_reserve: bool) -> list[Candidate]:
-    """Every brick that is known, for the planners: those that take nothing new have the weight 0."""
+    """Return every known brick as a placement candidate, with weight 0 if it is not writable."""
     weights = {candidate.brick: candidate.weight for candidate in bricks.writable(within_reserve=within_reserve)}
     return [
         Candidate(number, weights.get(number, 0.0), bricks.domain(number))

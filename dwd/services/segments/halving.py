@@ -1,7 +1,7 @@
-"""Get a range piece by piece when rot keeps it from being had whole.
+"""Piecewise recovery of a range that corruption prevents from being read in one piece.
 
-Rot takes single blocks, so more than m shards may be damaged while k are sound at every place. Halving finds the
-pieces in a few tries for each damaged block, and ends at the first block that cannot be had.
+Corruption affects individual blocks, so more than m shards may be damaged while k are intact at every offset. Bisection
+needs a few attempts per damaged block, and stops at the first unrecoverable block.
 """
 
 from collections.abc import Awaitable, Callable
@@ -18,9 +18,9 @@ Problems: TypeAlias = list[DwError]  # why shards could not be read
 async def in_halves(
     segment: Segment, span: range, attempt: Callable[[range], Awaitable[_T | None]], problems: Problems
 ) -> list[_T] | None:
-    """What `attempt` gives for the parts of a span of shard bytes, in order; None: it gives nothing for some block.
+    """Bisect a span of shard bytes and return the results of `attempt` in order; None if a block fails.
 
-    The whole span has failed already, with these `problems`: unless rot is among them, no part would fare better.
+    The whole span has already failed with `problems`. Bisection can help only if they include corruption.
     """
     block = block_bytes(segment.protection.shard_length(segment.length))
     first, last = span.start // block, (span.stop - 1) // block

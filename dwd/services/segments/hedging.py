@@ -1,7 +1,7 @@
-"""When to stop waiting for a brick and compute its bytes from the others, and how often that may be done.
+"""Hedged reads: when to stop waiting for a brick and reconstruct its data from the other shards.
 
-Rules: the bound comes from what the other bricks need, so a slow brick does not excuse itself. Hedges are a share
-of all reads that waited: on disks that are all slow they must not double the load.
+The threshold is derived from the median brick's latency, so a slow brick cannot raise its own limit. Hedges are limited
+to a fraction of the reads that waited for a disk, so they cannot double the load when all disks are slow.
 """
 
 from collections import deque
@@ -12,14 +12,14 @@ import attrs
 
 from dwd.model.ids import BrickId
 
-_SAMPLES: Final = 64  # the latest reads of a brick that count
-_RECKON_EVERY: Final = 8  # samples
+_SAMPLES: Final = 64  # recent reads kept per brick
+_RECKON_EVERY: Final = 8  # samples between recalculations
 _PERCENTILE: Final = 0.95
 _FACTOR: Final = 3.0
-_BOUND_S_MIN: Final = 0.02  # less than this is noise of threads and of the disk's queue
+_BOUND_S_MIN: Final = 0.02  # shorter delays are noise from threads and disk queues
 _BOUND_S_MAX: Final = 1.0
-_BOUND_S_FIRST: Final = 0.1  # before anything is known
-_HEDGE_SHARE: Final = 0.1  # of the reads that waited
+_BOUND_S_FIRST: Final = 0.1  # used until there are samples
+_HEDGE_SHARE: Final = 0.1  # fraction of the reads that waited for a disk
 _HEDGES_SAVED_MAX: Final = 32.0
 
 
@@ -39,7 +39,7 @@ class _Samples:
 
 
 class Hedging:
-    """Learns from every read that waited for a disk."""
+    """The hedging threshold and budget, updated by every read that waited for a disk."""
 
     def __init__(self) -> None:
         self._samples: dict[BrickId, _Samples] = {}
@@ -47,14 +47,14 @@ class Hedging:
         self.bound_s = _BOUND_S_FIRST
 
     def note(self, brick: BrickId, seconds: float) -> None:
-        """A brick answered, or was given up, after this long."""
+        """Record how long a read took until it completed or was abandoned."""
         self._saved = min(_HEDGES_SAVED_MAX, self._saved + _HEDGE_SHARE)
         if self._samples.setdefault(brick, _Samples()).add(seconds):
             known = [samples.percentile for samples in self._samples.values() if samples.percentile is not None]
             self.bound_s = max(_BOUND_S_MIN, min(_BOUND_S_MAX, _FACTOR * median_low(known)))
 
     def take(self) -> bool:
-        """Whether one more hedge is allowed; it is counted then."""
+        """Take one hedge from the budget and return whether one was available."""
         allowed = self._saved >= 1
         self._saved -= allowed
         return allowed

@@ -1,8 +1,8 @@
-"""Rebuild shards of several segments in one thread: the next is read when the last is on its brick.
+"""Sequential rebuild of the shards of several segments in one thread.
 
-Rules: a thread and its turns cost more than the reading, computing and writing of a segment does, so what is well
-goes in company. Whatever is unusual about a segment leaves it undone, and the others go on. A thread that hangs in a
-brick is left behind with all that it has not begun.
+Thread handoffs cost more than reading, reconstructing and writing a segment, so routine rebuilds are batched. A segment
+with any problem is skipped and the rest continue. If the thread hangs on a brick, it is abandoned along with the work
+it has not started.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,25 +18,25 @@ from dwd.services.segments.shard_making import ShardMaking
 
 @attrs.frozen
 class Rebuild:
-    """Shards of a segment that are to be made anew, and the bricks that they go to."""
+    """The shards of a segment to rebuild, and their target bricks."""
 
     segment: Segment
     targets: Mapping[ShardIndex, BrickId]
 
     @property
     def id(self) -> SegmentId:
-        """The segment."""
+        """The segment id."""
         return self.segment.id
 
     @property
     def bricks(self) -> tuple[BrickId, ...]:
-        """The bricks of the segment once it is done."""
+        """The segment's bricks after the rebuild."""
         return tuple(self.targets.get(ShardIndex(i), brick) for i, brick in enumerate(self.segment.bricks))
 
 
 @attrs.frozen
 class QuickRebuild:
-    """One segment of a batch: how its shards are made, and where each goes."""
+    """One segment of a batch: how its shards are produced, and the write for each."""
 
     rebuild: Rebuild
     making: ShardMaking
@@ -44,12 +44,12 @@ class QuickRebuild:
 
     @property
     def done(self) -> bool:
-        """Whether all of its shards are durable where they are to be."""
+        """Whether all its shards are durable on their targets."""
         return all(write.stored for write in self.writes.values())
 
 
 class RebuildBatch:
-    """Performed once."""
+    """A single-use batch of rebuilds."""
 
     def __init__(self, rebuilds: Sequence[QuickRebuild], calls: BrickCalls) -> None:
         self._rebuilds = rebuilds
@@ -58,14 +58,14 @@ class RebuildBatch:
         self._given_up = False
 
     async def perform(self, patience_s: float) -> None:
-        """What came of each is in it. After so long, whatever is not done stays undone."""
+        """Run the batch, abandoning unfinished work after `patience_s`. Each rebuild holds its own result."""
         try:
             await self._calls.perform(self._perform, patience_s)
         finally:
             self._end()
 
     def _perform(self) -> None:
-        """In the thread."""
+        """Rebuild the segments in order. Runs in the worker thread."""
         scratch = REBUILT.take(max(one.making.scratch_bytes for one in self._rebuilds))
         for one, late in zip(self._rebuilds, self._late, strict=True):
             if self._given_up:

@@ -1,8 +1,9 @@
-"""Make shards of a segment anew, bit for bit, on bricks that are named: what healing, draining and replacing do.
+"""Bit-identical rebuild of shards onto given bricks, used by healing, draining and brick replacement.
 
-Rules: a shard that is sound elsewhere is copied, any other is computed from k verified ones. What rebuild() wrote
-is durable when it returns, and removed when it fails, unless the lead is over: then the next leader may have named a
-shard that is the same, and the sweep takes what nobody did. The record is not changed here.
+A shard that is intact elsewhere is copied; any other is reconstructed from k verified shards. The new shards are
+durable when `rebuild` returns, and are removed if it fails. They are kept if leadership was lost, because the next
+leader may have recorded an identical shard; the sweep removes unreferenced ones. This module does not update the
+segment record.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -25,12 +26,12 @@ from dwd.services.segments.segment_reading import SegmentReader, lost
 from dwd.services.segments.shard_making import ShardMaking, Source, shard_image
 from dwd.services.timing.allowance import allowing
 
-_QUICK_S_MAX: Final = 5.0  # for a batch, one brick after the other; then what is left goes alone, side by side
-_WRITE_S_MAX: Final = 60.0  # of all shards of one segment; nobody waits for it but background work
+_QUICK_S_MAX: Final = 5.0  # timeout for a sequential batch; the rest is then rebuilt singly, with parallel I/O
+_WRITE_S_MAX: Final = 60.0  # timeout for all shards of one segment; only background work waits for it
 
 
 class Rebuilder:
-    """Rebuilds the shards of a volume."""
+    """The shard rebuilder of a volume."""
 
     def __init__(
         self,
@@ -45,12 +46,12 @@ class Rebuilder:
         self._calls = calls
         self._reader = reader
         self._counters = counters
-        self.in_progress: set[SegmentId] = set()  # their new shards are named by no record yet
+        self.in_progress: set[SegmentId] = set()  # segments whose new shards are not recorded yet
 
     async def rebuild_quickly(self, rebuilds: Sequence[Rebuild]) -> list[int | None]:
-        """Put the shards of several segments on their targets in one thread; how many of each had to be written.
+        """Rebuild several segments in one thread and return the number of shards written for each.
 
-        None: nothing is left of what was written for it. It needs another look, which rebuild() takes.
+        None means that the segment's writes were undone and it must be retried with `rebuild`.
         """
         numbers = {rebuild.id for rebuild in rebuilds}
         self.in_progress |= numbers
@@ -62,11 +63,11 @@ class Rebuilder:
         return [_made(one.writes.values()) if one is not None and one.done else None for one in planned]
 
     async def rebuild(self, rebuild: Rebuild) -> int:
-        """Put the shards of a segment on their targets, whatever it takes; how many had to be written.
+        """Rebuild one segment's shards, using every recovery method, and return the number written.
 
         Raises:
-            SegmentLost: too few shards can be read.
-            BrickFault: a target is not here, or failed, or is still in a write that was given up.
+            SegmentLost: too few shards are readable.
+            BrickFault: a target is offline, failed, or still has an abandoned write in progress.
             NoSpace: a target is full.
         """
         self.in_progress.add(rebuild.id)
@@ -83,10 +84,10 @@ class Rebuilder:
         self._counters.shards_rebuilt += made
         self._counters.bytes_rebuilt += made * segment.protection.shard_length(segment.length)
 
-    # -- In company ----------------------------------------------------------------------------------------------------
+    # -- Batched rebuilds ----------------------------------------------------------------------------------------------
 
     def _quick(self, rebuild: Rebuild) -> QuickRebuild | None:
-        """If all that is needed is on bricks that are well, and all targets are here; else None."""
+        """Plan a batched rebuild, or return None unless all sources are healthy and all targets are online."""
         segment, targets = rebuild.segment, rebuild.targets
         well = {
             ShardIndex(index): Source(ShardIndex(index), brick)
@@ -117,7 +118,7 @@ class Rebuilder:
                 self._counters.decoding_s += one.making.decoding_s
                 self._count(one.rebuild.segment, _made(one.writes.values()))
 
-    # -- Alone ---------------------------------------------------------------------------------------------------------
+    # -- Single rebuilds -----------------------------------------------------------------------------------------------
 
     async def _make(self, segment: Segment, targets: Mapping[ShardIndex, BrickId]) -> dict[ShardIndex, ShardImage]:
         bodies = await self._bodies(segment, targets)
@@ -140,7 +141,7 @@ class Rebuilder:
     async def _computed(
         self, segment: Segment, missing: Collection[ShardIndex], problems: Problems
     ) -> dict[ShardIndex, Buffer]:
-        """From the other shards alone: so a crash after their damaged files were removed loses no byte."""
+        """Reconstruct from the other shards only, so a crash after removing the damaged files loses no data."""
 
         async def compute(span: range) -> dict[ShardIndex, Buffer] | None:
             return await self._reader.compute(segment, missing, span.start, len(span), problems)
@@ -178,16 +179,16 @@ class Rebuilder:
             if not done:
                 await self._abandon(writes)
         if not done:
-            raise problems[0] if problems else BrickFault(f"no answer for {_WRITE_S_MAX:.0f} s to a write of a shard")
+            raise problems[0] if problems else BrickFault(f"a shard write timed out after {_WRITE_S_MAX:.0f} s")
         return writes
 
     def _replacing(self, segment: Segment, index: ShardIndex, target: BrickId) -> ShardWrite:
-        """A write that puts itself in the place of what is damaged there. Raises BrickFault."""
+        """Return a write that replaces any damaged shard on the target. Raises BrickFault."""
         brick = self._bricks.find(target)
         if brick is None:
-            raise BrickFault(f"brick {target} is not here: {self._bricks.condition(target).evidence}")
+            raise BrickFault(f"brick {target} is offline: {self._bricks.condition(target).evidence}")
         if self._bricks.is_late(target):
-            raise BrickFault(f"brick {target} is still at a write that took too long")
+            raise BrickFault(f"brick {target} is still busy with a write that timed out")
         return ShardWrite(brick, segment.id, index, replaces=True)
 
     async def _abandon(self, writes: Collection[ShardWrite]) -> None:
@@ -195,5 +196,5 @@ class Rebuilder:
 
 
 def _made(writes: Iterable[ShardWrite]) -> int:
-    """The others lay there, sound."""
+    """Count the shards actually written; the others were already present and intact."""
     return sum(write.undoable for write in writes)

@@ -1,8 +1,8 @@
-"""Read ranges of segments: from the shard that holds them, or computed from any k others.
+"""Segment reads, from the shard that holds the range or by reconstruction from any k others.
 
-Rules: no byte is returned that was not verified. A shard that keeps us waiting much longer than its peers do is
-computed meanwhile, and the first answer wins. Near shards are read before far ones (dwd.placement.nearness). Every
-shard found damaged or missing is reported.
+Only verified data is returned. If a shard is much slower than its peers, it is reconstructed concurrently and the first
+result wins. Near shards are preferred to far ones (see `dwd.placement.nearness`). Every damaged or missing shard is
+reported.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -30,22 +30,22 @@ from dwd.services.segments.hedging import Hedging
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.timing.allowance import allowing
 
-_ANSWER_S_MAX: Final = 5.0  # of a brick, when no hedge is allowed any more
-_INLINE_BYTES_MAX: Final = 32 * 1024  # of a range: computing that takes less time than a thread
+_ANSWER_S_MAX: Final = 5.0  # brick timeout when no hedge is possible
+_INLINE_BYTES_MAX: Final = 32 * 1024  # decoding a range this small is cheaper than a thread handoff
 
 OnDamage = Callable[[SegmentId, ShardIndex], None]
 
 
 @attrs.frozen
 class _Source:
-    """A shard that may be read, on the brick that has it."""
+    """A readable shard and the brick that holds it."""
 
     index: ShardIndex
     brick: Brick
 
 
 class SegmentReader:
-    """Reads the segments of a volume."""
+    """The segment reader of a volume."""
 
     def __init__(self, bricks: Bricks, calls: BrickCalls, counters: SegmentStatistics, on_damage: OnDamage) -> None:
         self._bricks = bricks
@@ -58,7 +58,7 @@ class SegmentReader:
         self._computing: dict[SegmentId, trio.Event] = {}
 
     def read_nowait(self, segment: Segment, at: int, length: int) -> Buffer | None:
-        """Bytes [at, at+length) if they are in memory and sound, else None: then read() is to be asked."""
+        """Return bytes [at, at+length) if they are in memory and intact; otherwise None, and `read` is needed."""
         pieces: list[Buffer] = []
         for asked in shard_ranges(at, length, segment.protection.shard_length(segment.length)):
             part = self._nearest(segment, asked)
@@ -77,14 +77,14 @@ class SegmentReader:
         return joined(pieces)
 
     async def read(self, segment: Segment, at: int, length: int) -> Buffer:
-        """Bytes [at, at+length) of a segment, verified. Raises as read_pieces()."""
+        """Read and verify bytes [at, at+length) of a segment. Raises the same errors as `read_pieces`."""
         return joined(await self.read_pieces(segment, at, length))
 
     async def read_pieces(self, segment: Segment, at: int, length: int) -> list[Buffer]:
-        """The same, shard by shard.
+        """Read and verify a range of a segment, returning one buffer per shard.
 
         Raises:
-            SegmentLost: fewer than k of its shards can be read.
+            SegmentLost: fewer than k shards are readable.
         """
         shard_length = segment.protection.shard_length(segment.length)
         problems: Problems = []
@@ -106,7 +106,7 @@ class SegmentReader:
         return pieces
 
     async def is_readable(self, segment: Segment) -> bool:
-        """Whether k shards are sound at every place of a segment, though no k may be whole."""
+        """Return whether k shards are intact at every offset, even if fewer than k are entirely intact."""
         problems: Problems = []
         for index in range(segment.protection.width):
             part = ShardRange(ShardIndex(index), 0, segment.protection.shard_length(segment.length))
@@ -115,7 +115,7 @@ class SegmentReader:
         return True
 
     async def _from_bricks(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
-        """From the shard itself, or else from the others; nothing that was computed before is used."""
+        """Read a range from its shard or reconstruct it, bypassing the cache of reconstructed shards."""
         brick = self._bricks.find(segment.bricks[part.index])
         piece = None if brick is None else await self.try_shard(segment, part, brick, problems)
         if piece is not None:
@@ -124,7 +124,7 @@ class SegmentReader:
         return None if found is None else found[part.index]
 
     async def _salvage(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
-        """A range that could not be had whole."""
+        """Recover piecewise a range that could not be read in one piece."""
         pieces: list[Buffer] | None = await in_halves(
             segment,
             range(part.offset, part.offset + part.length),
@@ -134,7 +134,7 @@ class SegmentReader:
         return None if pieces is None else joined(pieces)
 
     def _nearest(self, segment: Segment, part: ShardRange) -> ShardRange:
-        """Where these bytes are best read from."""
+        """Redirect a range to the nearest copy if the segment is replicated."""
         if segment.protection.k > 1 or len(segment.bricks) == 1:
             return part
         index = nearest_copy(segment.protection, part.index, self._reaches(segment))
@@ -161,10 +161,10 @@ class SegmentReader:
             return await self.try_shard(segment, part, brick, problems)
         return computed
 
-    # -- From the shard itself -----------------------------------------------------------------------------------------
+    # -- Direct reads --------------------------------------------------------------------------------------------------
 
     async def _read_hedged(self, segment: Segment, part: ShardRange, brick: Brick, problems: Problems) -> Buffer | None:
-        """Ask the brick; compute the bytes when it fails, or when it takes too long: the first answer wins."""
+        """Read from the brick, and reconstruct if it fails or is slow. The first result wins."""
         asked = ShardRead(brick, segment.id, part)
         self._hedging.note(brick.id, await self._calls.ask(asked, self._hedging.bound_s))
         if not asked.ended:
@@ -176,7 +176,7 @@ class SegmentReader:
         return asked.found
 
     async def _hedge(self, segment: Segment, asked: ShardRead, problems: Problems) -> Buffer | None:
-        """Compute the bytes that a brick keeps us waiting for, unless they come first."""
+        """Race reconstruction against a slow read."""
         part = asked.part
         if not self._hedging.take():
             async with allowing(_ANSWER_S_MAX):
@@ -200,7 +200,7 @@ class SegmentReader:
         return asked.found if computed is None else computed
 
     async def try_shard(self, segment: Segment, part: ShardRange, brick: Brick, problems: Problems) -> Buffer | None:
-        """A range of one shard from its brick, or None with the problem noted and reported."""
+        """Read a range of one shard. On failure, add to `problems`, report the shard and return None."""
         began = trio.current_time()
         try:
             return await self._calls.read(brick, segment.id, part.index, part.offset, part.length)
@@ -214,7 +214,7 @@ class SegmentReader:
     async def report(
         self, segment: SegmentId, index: ShardIndex, brick: Brick, fault: CorruptShard | BrickFault | FormatTooNew
     ) -> None:
-        """A shard could not be read: tell the healer, if it is the shard's fault and not its brick's."""
+        """Report an unreadable shard to the healer, unless the whole brick is at fault."""
         if isinstance(fault, CorruptShard):
             self._counters.damaged += 1
             self._on_damage(segment, index)
@@ -222,10 +222,10 @@ class SegmentReader:
             self._counters.missing += isinstance(fault, ShardMissing)
             self._on_damage(segment, index)
 
-    # -- From the others -----------------------------------------------------------------------------------------------
+    # -- Reconstruction ------------------------------------------------------------------------------------------------
 
     async def _compute_streamed(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
-        """A range of a shard without asking its brick; a stream has all that its segment lacks computed at once."""
+        """Reconstruct a shard range. For sequential reads, reconstruct all unavailable data shards at once."""
         while (busy := self._computing.get(segment.id)) is not None:
             await busy.wait()
         kept = self._computed.find(segment.id, part)
@@ -240,7 +240,8 @@ class SegmentReader:
                 done.set()
             if piece is not None:
                 return piece
-        # Where whole shards are too few, ranges may not be: rot takes single blocks, and suspected bricks can be read.
+        # A range may succeed where whole shards fail: corruption affects single blocks, and suspected bricks can still
+        # be read.
         found = await self.compute(segment, [part.index], part.offset, part.length, problems)
         return None if found is None else _cut(found[part.index], 0, part.length)
 
@@ -254,21 +255,21 @@ class SegmentReader:
         if both is None:
             return None
         for index, body in both.items():
-            if index < protection.k:  # a stream wants the others too, and they are verified already
+            if index < protection.k:  # a sequential reader needs these too, and they are already verified
                 self._computed.keep(segment.id, index, body)
         return _cut(both[part.index], part.offset, part.length)
 
     async def compute(
         self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: Problems
     ) -> dict[ShardIndex, Buffer] | None:
-        """The same range of the wanted shards, from any k others; None if fewer can be read."""
+        """Reconstruct one range of the wanted shards from any k others; None if fewer are readable."""
         both = await self._compute(segment, wanted, offset, length, problems)
         return None if both is None else {index: both[index] for index in wanted}
 
     async def _compute(
         self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: Problems
     ) -> dict[ShardIndex, Buffer] | None:
-        """Also what they were computed from."""
+        """Reconstruct like `compute`, but also return the source shards."""
         computation = _Computation(segment, self._sources(segment, wanted, problems), wanted, offset, length)
         await self._calls.compute(computation.from_memory)
         if computation.found is None:
@@ -284,19 +285,19 @@ class SegmentReader:
         return computation.found
 
     def _sources(self, segment: Segment, without: Collection[ShardIndex], problems: Problems) -> list[_Source]:
-        """The shards that may be read: sound bricks first, then near ones, data before parity."""
+        """Return the readable shards: healthy bricks first, then near ones, and data before parity."""
         sources = []
         for reach in nearest_first(self._reaches(segment)):
             number = segment.bricks[reach.index]
             brick = self._bricks.find(number)
             if brick is None:
-                problems.append(BrickFault(f"shard {reach.index} is on brick {number}, which is not here"))
+                problems.append(BrickFault(f"shard {reach.index} is on brick {number}, which is offline"))
             elif reach.index not in without:
                 sources.append(_Source(reach.index, brick))
         return sources
 
     async def _gather(self, computation: "_Computation", problems: Problems) -> None:
-        """Read as many shards as are needed, side by side, if so many can be read."""
+        """Read shards concurrently until k are available or no source is left."""
         sources, available = computation.sources, computation.available
         need = computation.segment.protection.k
         waiting = iter([source for source in sources if source.index not in available])
@@ -334,7 +335,7 @@ async def _cancel_when_found(asked: ShardRead, race: trio.CancelScope) -> None:
 
 
 class _Computation:
-    """One range of shards that is computed from others, partly in threads."""
+    """The reconstruction of one shard range from other shards, partly in threads."""
 
     def __init__(
         self, segment: Segment, sources: Sequence[_Source], wanted: Collection[ShardIndex], offset: int, length: int
@@ -344,17 +345,17 @@ class _Computation:
         self.offset = offset
         self.length = length
         self.available: dict[ShardIndex, Buffer] = {}
-        self.found: dict[ShardIndex, Buffer] | None = None  # once it is computed: with what it was computed from
+        self.found: dict[ShardIndex, Buffer] | None = None  # the result and its sources, once decoded
         self.decoding_s = 0.0
         self._wanted = sorted(wanted)
 
     @property
     def is_ready(self) -> bool:
-        """Whether enough is available."""
+        """Whether k shards are available."""
         return len(self.available) >= self.segment.protection.k
 
     def from_memory(self) -> None:
-        """In a thread: take what needs no disk; if that is enough, compute."""
+        """Read the sources that need no disk I/O, and decode if they suffice. Runs in a thread."""
         for source in self.sources[: self.segment.protection.k]:
             with suppress(*UNREADABLE):
                 piece = source.brick.read(self.segment.id, source.index, self.offset, self.length, wait=False)
@@ -364,7 +365,7 @@ class _Computation:
             self.decode()
 
     def decode(self) -> None:
-        """Compute, from what is available."""
+        """Reconstruct the wanted shards from the available ones."""
         begun = perf_counter()
         codec = Codec(self.segment.protection)
         self.found = self.available | codec.reconstruct(self.available, self._wanted, self.length)
@@ -372,14 +373,14 @@ class _Computation:
 
 
 def _cut(body: Buffer, offset: int, length: int) -> Buffer:
-    """A range of it."""
+    """Return a view of a range of the buffer."""
     return memoryview(body)[offset : offset + length]
 
 
 def lost(segment: Segment, problems: Problems) -> SegmentLost:
-    """What to raise when too few shards can be read."""
+    """Return the error to raise when too few shards are readable."""
     why = "; ".join(dict.fromkeys(map(str, problems)))
     return SegmentLost(
-        f"segment {segment.id:016x}: fewer than the {segment.protection.k} shards needed can be read "
-        f"({why}); bring a missing brick back, or restore the files from a backup"
+        f"segment {segment.id:016x}: fewer than the {segment.protection.k} required shards are readable ({why}); "
+        "bring a missing brick back, or restore the files from a backup"
     )

@@ -1,8 +1,8 @@
-"""Write a segment at the strongest protection that the bricks allow now.
+"""Segment writes at the strongest protection that the bricks currently allow.
 
-Rules: what returns is durable. A shard that fails goes to a brick that was not chosen, if there is one; a
-segment that has one shard more than it needs is kept with what it has, and the healer completes it. Otherwise
-it is written anew on the bricks that work, at what then fits. Nothing of a failed try is left.
+A returned segment is durable. A shard whose write fails goes to a spare brick if there is one. A segment with at least
+k+1 stored shards is kept, and the healer completes it. Otherwise it is rewritten on the working bricks at the
+protection that fits them. A failed attempt leaves nothing behind.
 """
 
 from collections import Counter
@@ -28,15 +28,15 @@ from dwd.services.bricks.seeking import FarSeeker
 from dwd.services.segments.segment_counters import SegmentStatistics
 from dwd.services.timing.allowance import Allowance, allowing
 
-_TRIES_MAX: Final = 6  # with fewer bricks each time
-_SHARD_WRITE_S_MAX: Final = 15.0  # then the bricks that have not answered are given up
-_PATIENCE_S: Final = 2.0  # with those that are late when k shards are stored, or
-_PATIENCE: Final = 10  # times as long as these took
+_TRIES_MAX: Final = 6  # each attempt uses fewer bricks
+_SHARD_WRITE_S_MAX: Final = 15.0  # after this timeout, unfinished shard writes are abandoned
+_PATIENCE_S: Final = 2.0  # minimum wait for the remaining shards once k are stored
+_PATIENCE: Final = 10  # or this multiple of the time that the first k took, if longer
 
 
 @attrs.frozen
 class _Placement:
-    """The bricks for a segment's shards, and which may not take their place."""
+    """The bricks chosen for a segment's shards, and those that must not be used as spares."""
 
     protection: Protection
     bricks: Sequence[BrickId]
@@ -46,42 +46,42 @@ class _Placement:
 
 @attrs.define(eq=False)
 class _Try:
-    """One try to write a segment."""
+    """One attempt to write a segment."""
 
     placement: _Placement
     writes: list[ShardWrite] = attrs.Factory(list)
-    spares: list[BrickId] = attrs.Factory(list)  # that were given a shard which another did not take
+    spares: list[BrickId] = attrs.Factory(list)  # bricks given a shard that failed elsewhere
 
     @property
     def stored(self) -> dict[ShardIndex, BrickId]:
-        """The shards that are durable, and where."""
+        """The durable shards and their bricks."""
         return {write.index: write.brick.id for write in self.writes if write.stored}
 
     @property
     def failed(self) -> set[BrickId]:
-        """The bricks that took theirs not, or not in time."""
+        """The bricks whose write failed or timed out."""
         return {write.brick.id for write in self.writes if not write.stored}
 
     @property
     def full(self) -> bool:
-        """Whether a brick had no room."""
+        """Whether any brick was out of space."""
         return any(isinstance(write.failure, NoSpace) for write in self.writes)
 
     @property
     def good(self) -> bool:
-        """Whether the segment may stay as it is: whole, or with a shard to spare, and not for want of room."""
+        """Whether the segment can be kept: it is complete, or has over k shards and no brick was full."""
         protection, stored = self.placement.protection, len(self.stored)
         return stored == protection.width or (stored > protection.k and not self.full)
 
     @property
     def bricks(self) -> tuple[BrickId, ...]:
-        """What the record names."""
+        """The brick list for the segment record."""
         stored = self.stored
         return tuple(stored.get(ShardIndex(index), NO_BRICK) for index in range(self.placement.protection.width))
 
 
 class SegmentWriter:
-    """Writes the segments of a volume."""
+    """The segment writer of a volume."""
 
     def __init__(self, volume: VolumeId, bricks: Bricks, calls: BrickCalls, counters: SegmentStatistics) -> None:
         self._volume = volume
@@ -89,14 +89,14 @@ class SegmentWriter:
         self._calls = calls
         self._counters = counters
         self._seeker = FarSeeker(bricks)
-        # Segments that are at the disks together end together, for they share the flushes. With none encoded and ready
-        # behind them the disks would rest (ADR 7). No brick is late for one that waits here.
+        # Segments written concurrently share flushes and so finish together. Admitting only half of them keeps encoded
+        # segments ready so that the disks never idle (ADR 7). Time queued here does not count toward brick timeouts.
         self._at_disks = trio.CapacityLimiter(FLIGHTS_MAX // 2)
 
     async def write(
         self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection, margin: int
     ) -> Segment:
-        """Store the first `length` bytes of a buffer with room for padding behind them. See Segments.write."""
+        """Store the first `length` bytes of a buffer that has space for padding. See `Segments.write`."""
         avoided: set[BrickId] = set()
         full = False
         for _ in range(_TRIES_MAX):
@@ -134,7 +134,7 @@ class SegmentWriter:
     def _place(
         self, segment: SegmentId, wanted: Protection, margin: int, avoided: set[BrickId], *, full: bool
     ) -> _Placement:
-        """Choose bricks with room; when too few have for `margin`, into the reserve, which compaction lives on."""
+        """Choose bricks with free space. If too few remain for `margin`, use the reserve kept for compaction."""
         due = max(margin, self._bricks.margin_due(wanted, avoided))
         for within_reserve in (False, True):
             candidates = [
@@ -148,23 +148,23 @@ class SegmentWriter:
                 chosen = chooser.place(segment, protection)
                 return _Placement(protection, chosen, frozenset(avoided), within_reserve)
             if chooser.bricks > (0 if within_reserve else margin):
-                takers = f"{chooser.bricks} bricks take shards, and these bytes need {due + 1} to be safe"
-                raise NoSpace(f"{takers}; add a brick, or make room")
+                takers = f"{chooser.bricks} bricks accept shards, but this data needs {due + 1} to be stored safely"
+                raise NoSpace(f"{takers}; add a brick or free some space")
         raise self._nowhere(avoided, full=full)
 
     def _still_holds(self, placement: _Placement) -> bool:
-        """Whether all its bricks take shards yet: the segments before it may have given one up."""
+        """Return whether all chosen bricks are still writable; an earlier segment may have timed out on one."""
         takers = {candidate.brick for candidate in self._bricks.writable(within_reserve=True)}
         return takers.issuperset(placement.bricks)
 
     def _nowhere(self, avoided: set[BrickId], *, full: bool) -> NoSpace | BrickFault:
-        """What to raise: want of room if that is all that is wrong with a brick."""
+        """Return the error to raise: NoSpace if any brick lacks only free space, otherwise BrickFault."""
         conditions = {number: self._bricks.condition(number) for number in self._bricks.records()}
         takers = (number for number, record in self._bricks.records().items() if record.standing.takes_new)
         if full or any(conditions[n].condition is Condition.ONLINE and n not in avoided for n in takers):
-            return NoSpace("no brick has room for a shard; delete files or add a brick")
+            return NoSpace("no brick has enough free space for a shard; delete files or add a brick")
         evidence = "; ".join(f"brick {n} is {s.condition}: {s.evidence}" for n, s in sorted(conditions.items()))
-        return BrickFault(f"no brick takes a shard ({evidence}); bring one back, or add one")
+        return BrickFault(f"no brick accepts shards ({evidence}); bring a brick back or add one")
 
     async def _store(self, segment: SegmentId, attempt: _Try, image: SegmentImage) -> None:
         async def store(index: ShardIndex, brick: BrickId, shard: ShardImage, allowance: Allowance) -> None:
@@ -176,14 +176,14 @@ class SegmentWriter:
                 await self._seeker.seek({target})
                 target = self._take_spare(attempt)
 
-        # Shielded: a mount that hangs up must not make bricks late for everybody else.
+        # Shielded, so that a disconnecting mount does not leave late writes that block the bricks for others.
         async with allowing(_SHARD_WRITE_S_MAX, shield=True) as allowance, trio.open_nursery() as nursery:
             for index, (brick, shard) in enumerate(zip(attempt.placement.bricks, image.shards, strict=True)):
                 nursery.start_soon(store, ShardIndex(index), brick, shard, allowance)
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def _take_spare(self, attempt: _Try) -> BrickId | None:
-        """A brick that was not tried, in the failure domain of the fewest that were."""
+        """Pick an untried brick from the failure domain with the fewest tried bricks."""
         placement = attempt.placement
         tried = {*placement.bricks, *attempt.spares}
         crowds = Counter(map(self._bricks.domain, tried & self._bricks.records().keys()))
@@ -199,7 +199,7 @@ class SegmentWriter:
     ) -> bool:
         brick = self._bricks.find(number)
         if brick is None:
-            return False  # it vanished since it was chosen
+            return False  # it went offline after it was chosen
         write = ShardWrite(brick, segment, index)
         attempt.writes.append(write)
         await self._calls.write(write, shard)
@@ -207,13 +207,13 @@ class SegmentWriter:
 
     @staticmethod
     def _hurry(attempt: _Try, allowance: Allowance) -> None:
-        """Once the bytes can be read back, the bricks that keep us waiting have only so much time more."""
+        """Shorten the timeout for the remaining shards once k are stored."""
         if len(attempt.stored) >= attempt.placement.protection.k:
             more = max(_PATIENCE_S, _PATIENCE * allowance.spent)
             allowance.seconds = min(allowance.seconds, allowance.spent + more)
 
     async def _abandon(self, attempt: _Try) -> set[BrickId]:
-        """Remove what a failed or cancelled try has stored; the bricks that would not."""
+        """Remove the shards of a failed or cancelled attempt, and return the bricks where that failed."""
         stored = [write.place for write in attempt.writes if write.stored]
         return await self._calls.abandon(stored)
 

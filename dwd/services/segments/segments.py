@@ -1,7 +1,7 @@
-"""Segments of a volume on the bricks of this node: where writing, reading and rebuilding meet.
+"""The entry point for writing, reading and rebuilding a volume's segments.
 
-Rules: a segment that write() returned is durable on its bricks, so a command may name it. A read
-returns verified bytes or raises; what one brick cannot give is computed from any k others.
+A segment returned by `write` is durable on its bricks, so a command may reference it. A read returns verified data or
+raises; data that one brick cannot supply is reconstructed from any k other shards.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -25,20 +25,20 @@ from dwd.services.segments.segment_reading import SegmentReader
 from dwd.services.segments.segment_writing import SegmentWriter
 from dwd.services.segments.shards_aside import ShardsAside
 
-PAYLOAD_SLACK = SHARDS_MAX * 64  # room behind a segment for padding its last shards
+PAYLOAD_SLACK = SHARDS_MAX * 64  # space after a segment's data for padding its last shards
 
 
 class Segments:
-    """All segments of a volume, on the bricks of this node."""
+    """All segments of a volume, accessed through this node's brick set."""
 
     def __init__(self, volume: VolumeId, bricks: Bricks, protection: Protection) -> None:
         self.brick_set = bricks
-        self.protection = protection  # of what is written without saying another
+        self.protection = protection  # default for writes
         self.counters = SegmentStatistics()
-        self.in_flight: set[SegmentId] = set()  # written or being written, but not yet named by a command
-        self.on_damage: Callable[[SegmentId, ShardIndex], None] = _pass_over  # the healer's; never blocks
-        self.on_written: Callable[[SegmentId, Buffer], None] = lambda *_: None  # the bytes are only lent
-        self._writing = trio.CapacityLimiter(FLIGHTS_MAX)  # each holds its parity
+        self.in_flight: set[SegmentId] = set()  # being written, or written but not yet committed
+        self.on_damage: Callable[[SegmentId, ShardIndex], None] = _pass_over  # set by the healer; must not block
+        self.on_written: Callable[[SegmentId, Buffer], None] = lambda *_: None  # must not retain the buffer
+        self._writing = trio.CapacityLimiter(FLIGHTS_MAX)  # each write holds its parity in memory
         self._calls = BrickCalls(bricks)
         self.aside = ShardsAside(bricks, self._calls)
         self._writer = SegmentWriter(volume, bricks, self._calls, self.counters)
@@ -56,26 +56,27 @@ class Segments:
 
     @property
     def bricks(self) -> Mapping[BrickId, Brick]:
-        """The bricks that are here."""
+        """The online bricks."""
         return self.brick_set.online()
 
     @property
     def rebuilding(self) -> Collection[SegmentId]:
-        """Segments some of whose shards are named by no record yet: what sweeps strays must spare them."""
+        """The segments with rebuilt shards that are not recorded yet; the sweep must skip them."""
         return self._rebuilder.in_progress
 
     async def write(
         self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection | None = None, margin: int = 0
     ) -> Segment:
-        """Store the first `length` bytes of a buffer, which must have PAYLOAD_SLACK more and stay untouched.
+        """Store the first `length` bytes of a buffer as a new segment.
 
-        At what is wanted (None: the volume's default), or else at the strongest that fits now. The caller
-        discards the id from `in_flight` once a command has named the segment, or won't. `margin`: so many of its shards
-        at least may be lost; no more than what is wanted has.
+        The buffer must have `PAYLOAD_SLACK` extra bytes and must not be modified. The segment is written at `wanted`
+        (None for the volume's default), or else at the strongest protection that fits. It must survive the loss of at
+        least `margin` shards, which cannot exceed the parity count of `wanted`. The caller removes the id from
+        `in_flight` once a command has committed the segment or never will.
 
         Raises:
-            NoSpace: the bricks are full, or too few for the margin; nothing of the segment is left.
-            BrickFault: no brick takes anything.
+            NoSpace: the bricks are full or too few for `margin`; nothing is left behind.
+            BrickFault: no brick accepts shards.
         """
         self.in_flight.add(segment)
         written = None
@@ -89,7 +90,7 @@ class Segments:
         return written
 
     async def abandon(self, segments: Iterable[Segment]) -> None:
-        """Delete all shards of segments that no record will name, also when cancelled; what is left is swept soon."""
+        """Delete the shards of segments that will never be committed, even if cancelled. Leftovers are swept."""
         places = [
             (brick, segment.id, ShardIndex(index))
             for segment in segments
@@ -99,29 +100,29 @@ class Segments:
         await self._calls.abandon(places)
 
     def leave_behind(self, segment: Segment) -> None:
-        """No record will name a segment, and nobody is there who could wait until its shards are removed."""
+        """Leave an uncommitted segment's shards to the sweep, when no task can wait for their removal."""
         self._calls.left_behind.update(segment.bricks)
 
     def leavings(self, number: BrickId) -> int:
-        """Rises whenever a shard may have been left on a brick that no record names."""
+        """Return a counter that rises whenever an unreferenced shard may have been left on a brick."""
         return self.brick_set.faults(number) + self._calls.left_behind[number]
 
     async def remove_shard(self, segment: SegmentId, index: ShardIndex, number: BrickId) -> None:
-        """Delete a shard, if its brick is here. Raises BrickFault."""
+        """Delete a shard if its brick is online. Raises BrickFault."""
         brick = self.brick_set.find(number)
         if brick is not None:
             await self._calls.remove(brick, lambda: brick.remove_shard(segment, index))
 
     async def verify(self, segment: Segment) -> list[tuple[ShardIndex, str]]:
-        """Read every shard whole; the damaged and missing ones, with what is wrong."""
+        """Read every shard in full, and return the damaged or missing ones with their problems."""
         found = [(ShardIndex(i), await self.verify_shard(segment, ShardIndex(i))) for i in range(len(segment.bricks))]
         return [(index, problem) for index, problem in found if problem is not None]
 
     async def verify_shard(self, segment: Segment, index: ShardIndex) -> str | None:
-        """Read a shard whole, from the disk; what is wrong with it. The healer hears of it too."""
+        """Read a full shard from disk and return its problem, if any. Damage is also reported to the healer."""
         brick = self.brick_set.find(segment.bricks[index])
         if brick is None:
-            return f"its brick {segment.bricks[index]} is not here"
+            return f"its brick {segment.bricks[index]} is offline"
         fault = await self._fault_of(brick, segment.id, index)
         if fault is None:
             return None
@@ -129,7 +130,7 @@ class Segments:
         return str(fault)
 
     async def is_sound(self, segment: Segment, index: ShardIndex) -> bool:
-        """Whether a shard can be read whole, from the disk. Nobody hears of it: this is for who mends it himself."""
+        """Return whether a full shard verifies on disk, without reporting damage; the caller repairs it."""
         brick = self.brick_set.find(segment.bricks[index])
         return brick is not None and await self._fault_of(brick, segment.id, index) is None
 
@@ -143,10 +144,10 @@ class Segments:
         return None
 
     async def missing_shards(self, segment: Segment) -> list[tuple[ShardIndex, str]]:
-        """The shards that are not there or cannot be opened; of the others only the first block is read."""
+        """Return the shards that are missing or cannot be opened, reading only the first block of each."""
         missing: list[tuple[ShardIndex, str]] = []
         for index, number in enumerate(segment.bricks):
-            problems: Problems = [BrickFault(f"shard {index} is on brick {number}, which is not here")]
+            problems: Problems = [BrickFault(f"shard {index} is on brick {number}, which is offline")]
             part, brick = ShardRange(ShardIndex(index), 0, min(1, segment.length)), self.brick_set.find(number)
             if brick is None or await self._reader.try_shard(segment, part, brick, problems) is None:
                 missing.append((part.index, str(problems[-1])))
@@ -154,11 +155,11 @@ class Segments:
 
 
 def _pass_over(segment: SegmentId, index: ShardIndex) -> None:
-    """Until there is a healer."""
+    """Ignore damage until a healer is attached."""
 
 
 def new_buffer(length: int) -> bytearray:
-    """A zeroed buffer that write() can take."""
+    """Return a zeroed buffer suitable for `Segments.write`."""
     if length > SEGMENT_BYTES_MAX:
-        raise NoSpace(f"a segment of {length} bytes is over {SEGMENT_BYTES_MAX}")
+        raise NoSpace(f"a segment of {length} bytes exceeds the limit of {SEGMENT_BYTES_MAX}")
     return bytearray(length + PAYLOAD_SLACK)

@@ -1,7 +1,7 @@
-"""Make shards of a segment in one thread: read whole ones, compute those that lack, and the page that each begins with.
+"""The rebuild fast path: read shards, reconstruct the missing ones and build their headers in one thread.
 
-Rules: nothing is made of bytes that were not verified. What goes on as it should goes fast here; anything unusual
-(a shard that cannot be read, a brick that keeps us waiting) ends it, and who asked goes the long way.
+Only verified data is used. Any problem, such as an unreadable shard or a slow brick, ends the attempt, and the caller
+falls back to the slow path.
 """
 
 import mmap
@@ -25,14 +25,14 @@ from dwd.ports import Brick
 
 @attrs.frozen
 class Source:
-    """A shard that may be read, on the brick that has it."""
+    """A readable shard and the brick that holds it."""
 
     index: ShardIndex
     brick: Brick
 
 
 def shard_image(volume: VolumeId, segment: Segment, index: ShardIndex, body: Buffer) -> ShardImage:
-    """What the file of a shard holds."""
+    """Return the header and body that make up a shard file."""
     header = ShardHeader(
         volume=volume,
         segment=segment.id,
@@ -46,7 +46,7 @@ def shard_image(volume: VolumeId, segment: Segment, index: ShardIndex, body: Buf
 
 
 class ShardMaking:
-    """One segment's shards: some are copied, others computed from k sources."""
+    """The production of one segment's shards, each copied or reconstructed from k sources."""
 
     def __init__(
         self,
@@ -63,27 +63,27 @@ class ShardMaking:
         self._sources = sources
         self._length = segment.protection.shard_length(segment.length)
         self._seconds: list[tuple[BrickId, float]] = []
-        self._asked: tuple[BrickId, float] | None = None  # and since when
+        self._asked: tuple[BrickId, float] | None = None  # the brick being read, and the start time
         self._given_up = False
         self.decoding_s = 0.0
 
     @property
     def computes(self) -> bool:
-        """Whether it takes the codec."""
+        """Whether any shard must be reconstructed."""
         return bool(self._computed)
 
     @property
     def scratch_bytes(self) -> int:
-        """How much memory it works in."""
+        """The size of the scratch buffer needed."""
         return self._stride * (len(self._copied) + len(self._sources) + len(self._computed))
 
     @property
     def _stride(self) -> int:
-        """From one body to the next: each begins at a page."""
+        """The distance between bodies in the scratch buffer; each is page-aligned."""
         return round_up(self._length, mmap.PAGESIZE)
 
     def perform(self, scratch: memoryview) -> dict[ShardIndex, ShardImage] | None:
-        """In the thread; None: something is unusual. What it gives lies in `scratch`."""
+        """Build the shard images in `scratch`, or return None on any problem. Runs in the worker thread."""
         free = (scratch[at : at + self._length] for at in count(0, self._stride))
         try:
             bodies = {source.index: self._read(source, next(free)) for source in self._copied}
@@ -95,12 +95,12 @@ class ShardMaking:
                 self.decoding_s = perf_counter() - begun
                 bodies |= computed
         except (CorruptShard, BrickFault, FormatTooNew):
-            return None  # who asked meets it again, and reports it
+            return None  # the slow path meets the error again and reports it
         return {index: shard_image(self._volume, self._segment, index, body) for index, body in bodies.items()}
 
     def _read(self, source: Source, body: memoryview) -> memoryview:
         if self._given_up:
-            raise BrickFault("nobody waits for it any more")
+            raise BrickFault("the rebuild was abandoned")
         began = perf_counter()
         self._asked = (source.brick.id, began)
         source.brick.read_into(self._segment.id, source.index, body)
@@ -109,11 +109,11 @@ class ShardMaking:
         return body
 
     def give_up(self) -> None:
-        """Nobody waits any more: a thread that is still in it asks no further brick."""
+        """Abandon the work, so that a running thread starts no further reads."""
         self._given_up = True
 
     def answers(self) -> Iterator[tuple[BrickId, float]]:
-        """The seconds that each brick took, or has kept us waiting for until now."""
+        """Yield the seconds that each brick read took, or has taken so far."""
         yield from self._seconds
         asked = self._asked
         if asked is not None:

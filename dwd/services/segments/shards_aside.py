@@ -1,6 +1,7 @@
-"""Shards of segments that the metadata know nothing of are set aside, and come back when they do.
+"""Quarantine of shards whose segments are unknown to the metadata, and their restoration once known.
 
-Rules: the brick keeps them, on whichever node it is. Where its node is too old for that, they stay where they are.
+Quarantined shards stay on their brick, local or remote. If the brick's node is too old to support quarantine, they are
+left in place.
 """
 
 from collections.abc import Callable
@@ -14,19 +15,19 @@ from dwd.services.timing.leisure import Leisure
 
 
 class ShardsAside:
-    """Of all bricks."""
+    """The shard quarantine of all bricks."""
 
     def __init__(self, bricks: Bricks, calls: BrickCalls) -> None:
         self._bricks = bricks
         self._calls = calls
 
     async def put(self, segment: SegmentId, index: ShardIndex, number: BrickId) -> bool:
-        """Take a shard out of sight; False: it stays, for its brick is not here, or cannot. Raises BrickFault."""
+        """Quarantine a shard; return False if its brick is offline or lacks support. Raises BrickFault."""
         brick = self._bricks.find(number)
         return brick is not None and await self._calls.remove(brick, partial(brick.set_aside, segment, index))
 
     async def take_back(self, number: BrickId, record_of: Callable[[SegmentId], Segment | None]) -> None:
-        """Those of a brick that records name there now. Raises BrickFault."""
+        """Restore a brick's quarantined shards that records now place on it. Raises BrickFault."""
         brick = self._bricks.find(number)
         if brick is None:
             return
@@ -37,4 +38,4 @@ class ShardsAside:
                 back += await self._calls.call(brick, partial(brick.take_back, id_, index, segment.digest))
             await leisure.rest()
         if back:
-            self._bricks.renew(number)  # the healer may have given their segments up
+            self._bricks.renew(number)  # the healer may have considered their segments lost

@@ -1,1 +1,1 @@
-"""What keeps a volume as it is meant to be: healing, scrub, garbage, conversions, moving; and questions about it."""
+"""Background maintenance: healing, scrub, garbage collection, conversion, rebalancing and related reports."""

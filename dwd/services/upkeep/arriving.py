@@ -1,7 +1,8 @@
-"""Give what was moved the protection of its new directory: table j, worked off (dwd.namespace.arrivals).
+"""Conversion of moved inodes to the protection of their new directory.
 
-Rules: a directory gets a conversion of its own. Files are written anew here, many in one segment, and do not wait for
-conversions. A row goes when nothing is left to do for it, unless its inode has moved again since it was read.
+This works through table j (see `dwd.namespace.arrivals`). A directory gets its own conversion. Files are rewritten
+here, many per segment, without waiting for conversions. A row is deleted when its work is done, unless the inode has
+moved again since the row was read.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -27,36 +28,39 @@ from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.repacker import Repacker
 
 ARRIVALS_AT_ONCE: Final = 256
-_CONVERSIONS_MOST: Final = CONVERSIONS_MAX // 2  # the others are the operator's
+_CONVERSIONS_MOST: Final = CONVERSIONS_MAX // 2  # the rest are reserved for the operator
 _LOOK_S: Final = 1.0
 _RETRY_S: Final = 10.0
 
 
 def unreadable(pieces: int) -> str:
-    """Why bytes stay as they are, and what to do."""
-    return f"{pieces} pieces of files cannot be read: bring the missing bricks back, or delete what `dwd fsck` names"
+    """Return the message for data that cannot be converted because it is unreadable."""
+    return (
+        f"{pieces} file extents cannot be read: bring the missing bricks back, or delete the files that `dwd fsck` "
+        "lists"
+    )
 
 
 @attrs.define(eq=False)
 class Arriving:
-    """One task."""
+    """The task that converts moved files and directories."""
 
     _metadata: Metadata
     _repacker: Repacker
     _pacer: Pacer
-    _default: Protection  # the volume's
-    _settle: Callable[[], Awaitable[None]]  # until what is being stored now is named
-    _begun: Callable[[], None]  # there is one more conversion
-    problem: str = attrs.field(default="", init=False)  # why some wait
+    _default: Protection  # the volume's default
+    _settle: Callable[[], Awaitable[None]]  # waits until in-flight writes are committed
+    _begun: Callable[[], None]  # called when a conversion has been started
+    problem: str = attrs.field(default="", init=False)  # why some rows are still pending
 
     async def run(self) -> None:
-        """Look for ever."""
+        """Process the table periodically until cancelled."""
         while True:
             await next_beat(_RETRY_S if self.problem else _LOOK_S)
             await self.take_in()
 
     async def take_in(self) -> None:
-        """Go through the table once."""
+        """Process the whole table once."""
         first, problem = InodeNumber(0), ""
         while rows := arrivals.waiting(self._metadata.state, first, ARRIVALS_AT_ONCE):
             problem = await self._take(rows) or problem
@@ -64,7 +68,7 @@ class Arriving:
         self.problem = problem
 
     async def _take(self, rows: Sequence[ArrivalRecord]) -> str:
-        """Says why some of them wait."""
+        """Process a batch of rows and return why some remain pending, if they do."""
         files: dict[InodeNumber, ArrivalRecord] = {}
         undone: set[InodeNumber] = set()
         for row in rows:
@@ -94,12 +98,12 @@ class Arriving:
         return inode if inode is not None and inode.links else None
 
     def _is_converted_anyway(self, number: InodeNumber) -> bool:
-        """Whether a conversion has yet to come by a directory: what that has now is not what its files are to have."""
+        """Return whether a conversion has yet to reach a directory, so that its protection is out of date."""
         directory = self._named(number)
         return directory is not None and directory.protection != ruling(self._metadata.state, number)
 
     async def _convert(self, directory: Inode) -> bool:
-        """Hand down the policy above it, and begin a conversion; False: not now, or things changed meanwhile."""
+        """Apply the inherited policy to a directory and start a conversion; return False to retry later."""
         state, number = self._metadata.state, directory.number
         if has_own(state, directory):
             return True
@@ -117,7 +121,7 @@ class Arriving:
         return now is None or now.protection == ruling(state, number)
 
     async def _strengthen(self, file: Inode, row: ArrivalRecord) -> bool:
-        """Give a file the strongest that any of its names asks for; False: it changed meanwhile."""
+        """Give a file the strongest protection that any of its links requires; False if it changed meanwhile."""
         best = file.protection
         for other in row.others:
             best = other if is_weaker(best, other, self._default) else best
@@ -130,7 +134,7 @@ class Arriving:
         return done.inodes[0].protection == best
 
     async def _strengthen_meanwhile(self) -> None:
-        """Rewriting may take hours: a file with several names must not have the weakest one's mode for so long."""
+        """Keep upgrading hard-linked files during a rewrite, so that none stays weakly protected for hours."""
         while True:
             await next_beat(_LOOK_S)
             first = InodeNumber(0)
@@ -142,14 +146,14 @@ class Arriving:
                 await trio.lowlevel.checkpoint()
 
     async def _rewrite(self, files: Mapping[InodeNumber, ArrivalRecord], undone: set[InodeNumber]) -> str:
-        """Write their bytes anew; those of which some may be left come into `undone`. Says why, if they wait."""
+        """Rewrite the files' data and add unfinished files to `undone`. Return the blocking problem, if any."""
         unread = 0
         for step in conversion_steps(self._metadata.state, list(files), self._default):
             moves = step.plan.moves
             if any(
                 arrivals.find(self._metadata.state, number) != files[number] for number in {m.number for m in moves}
             ):
-                undone.update(move.number for move in moves)  # one has moved again: the plan may weaken it
+                undone.update(move.number for move in moves)  # a file moved again, so the plan may weaken it
                 continue
             try:
                 moved = await self._perform(step.plan) if moves else 0

@@ -1,6 +1,6 @@
-"""What an operation on a brick would cost, counted over the whole volume, and the refusals that follow from it.
+"""Volume-wide cost estimates and safety checks for brick operations.
 
-Pure over what it is given; each refusal says what is in the way and what to do instead.
+The functions are pure. Each refusal states the obstacle and what to do instead.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -33,42 +33,45 @@ from dwd.services.upkeep.exposure import (
 
 @attrs.frozen
 class DrainCost:
-    """What draining a brick moves, and what it cannot."""
+    """The data that draining a brick would move, and the data it could not move."""
 
     held: Held
     shortfall: Shortfall | None
-    exposed: Exposed | None  # with a shortfall: what would stay
-    is_last: bool  # no other takes anything
-    without_room: int  # bytes of shards that fit on no other brick, short of its reserve
-    awaited: int  # dead segments with a shard there that another region has yet to fetch: they are not moved
+    exposed: Exposed | None  # with a shortfall: the data that would remain
+    is_last: bool  # no other brick is writable
+    without_room: int  # shard bytes that fit on no other brick without using its reserve
+    awaited: int  # dead segments on the brick that another region has yet to fetch; they are not moved
 
     @property
     def obstacle(self) -> str:
-        """Why the brick cannot be emptied; empty: it can."""
+        """The reason why the brick cannot be drained, or an empty string."""
         if self.shortfall is not None:
             return self.shortfall.reason
-        lacking = f"{self.without_room} of its {self.held.bytes} bytes find no room; delete files, or add a brick"
+        lacking = (
+            f"there is no free space for {self.without_room} of its {self.held.bytes} bytes; delete files or add a "
+            "brick"
+        )
         return lacking if self.without_room else ""
 
 
 @attrs.frozen
 class LossCost:
-    """What giving up a brick's shards means, with all that is missing already."""
+    """The impact of losing a brick's shards on top of the current failures."""
 
     held: Held
     exposed: Exposed
-    awaited: int = 0  # as of a drain
+    awaited: int = 0  # as in DrainCost
 
     @property
     def unreadable(self) -> int:
-        """Segments."""
+        """The number of segments that would be unreadable."""
         return self.exposed.segments(Fate.UNREADABLE)
 
 
 def drain_cost(
     state: State, brick: BrickId, candidates: Iterable[Candidate], rooms: Mapping[BrickId, BrickSpace], beat: Beat
 ) -> DrainCost:
-    """What is to be moved, and whether there is a place for it."""
+    """Compute what draining a brick would move, and whether the other bricks can take it."""
     known = list(candidates)
     is_last = not any(one.weight > 0 and one.brick != brick for one in known)
     shortfall = drain_shortfall(state.segments(b"S"), {brick}, known)
@@ -81,7 +84,7 @@ def drain_cost(
 
 
 def _rooms_for_drain(rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held: Held) -> dict[BrickId, BrickSpace]:
-    """The reserve is not for a drain; bricks on the device of the one that leaves get what that frees."""
+    """Return the space a drain may use: no reserves, plus what it frees on the drained brick's device."""
 
     def free(room: BrickSpace) -> int:
         freed = held.bytes if leaving in rooms and rooms[leaving].device == room.device else 0
@@ -91,7 +94,7 @@ def _rooms_for_drain(rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held
 
 
 def loss_cost(state: State, brick: BrickId, gone: Collection[BrickId], bad: BadShards, beat: Beat) -> LossCost:
-    """What would become of everything that a brick has a shard of."""
+    """Compute the impact of losing a brick on every segment that has a shard on it."""
     held = held_on(state, beat).get(brick, Held())
     return LossCost(
         held, expose(state, judge_loss_of(brick, gone, bad), EXAMPLES, beat), awaited_on(state, brick, beat)
@@ -99,32 +102,32 @@ def loss_cost(state: State, brick: BrickId, gone: Collection[BrickId], bad: BadS
 
 
 def check_drain(brick: BrickId, cost: DrainCost) -> None:
-    """Raises NotSafe."""
+    """Raise NotSafe if the brick cannot be drained completely."""
     if cost.is_last:
         raise NotSafe(
-            f"brick {brick} is the last that takes anything: nothing could be written any more, and its "
-            f"{cost.held.shards} shards could go nowhere; add a brick first"
+            f"brick {brick} is the last writable brick: nothing could be written any more, and its "
+            f"{cost.held.shards} shards could not be moved; add a brick first"
         )
     if cost.obstacle:
-        raise NotSafe(f"brick {brick} cannot be emptied: {cost.obstacle}")
+        raise NotSafe(f"brick {brick} cannot be drained: {cost.obstacle}")
 
 
 def check_replacement(brick: BrickId, cost: LossCost, *, works: bool, force: bool) -> None:
-    """Raises BrickInUse, NotSafe."""
+    """Raise NotSafe if replacing the brick would lose data, or BrickInUse if it should be drained first."""
     lost = f"{cost.unreadable} segments cannot be read without brick {brick} ({worst(cost.exposed)})"
     if works and cost.unreadable:
-        raise NotSafe(f"{lost}, and it works: drain it, and then replace or remove it; nothing is lost then")
+        raise NotSafe(f"{lost}, and it is healthy: drain it, then replace or remove it, so that no data is lost")
     if works and cost.held.shards and not force:
         raise BrickInUse(
-            f"brick {brick} works, and holds {cost.held.shards} shards: drain it first; "
-            "--force computes them from other bricks instead"
+            f"brick {brick} is healthy and holds {cost.held.shards} shards: drain it first; --force rebuilds them "
+            "from other bricks instead"
         )
     if cost.unreadable and not force:
-        raise NotSafe(f"{lost}: bring it back; --force gives them up")
+        raise NotSafe(f"{lost}: bring it back, or use --force to accept their loss")
 
 
 def check_removal(brick: BrickId, cost: LossCost, *, is_in_service: bool, force: bool) -> None:
-    """Raises BrickInUse."""
+    """Raise BrickInUse if the brick holds shards or is in service, unless `force` is set."""
     if force:
         return
     if cost.held.shards:
@@ -133,27 +136,27 @@ def check_removal(brick: BrickId, cost: LossCost, *, is_in_service: bool, force:
             f"{worst(cost.exposed)}"
         )
     if is_in_service:
-        raise BrickInUse(f"brick {brick} is in service, and may be written at any moment: drain it first")
+        raise BrickInUse(f"brick {brick} is in service and may receive writes at any time: drain it first")
 
 
 def check_room(brick: BrickId, held: Held, free: int) -> None:
-    """Raises TooSmall."""
+    """Raise TooSmall if the brick's shards do not fit in `free` bytes."""
     if free < held.bytes:
         raise TooSmall(
-            f"brick {brick} holds {held.bytes} bytes, and the folder has room for {free}: name a bigger disk"
+            f"brick {brick} holds {held.bytes} bytes, but the directory has only {free} free: use a larger disk"
         )
 
 
 def with_awaited(warning: str, awaited: int) -> str:
-    """A warning, and what is to be said of segments that are kept for other regions."""
+    """Extend a warning with a note about segments retained for other regions, if there are any."""
     kept = (
-        f"it has shards of {awaited} segments that are kept for another region, and are neither moved nor healed: "
-        "let all regions catch up (`dwd region ls`) before more bricks go"
+        f"it has shards of {awaited} segments that are retained for another region and are neither moved nor "
+        "healed: let all regions catch up (`dwd region ls`) before removing more bricks"
     )
     return "; ".join(filter(None, (warning, kept if awaited else "")))
 
 
 def worst(exposed: Exposed) -> str:
-    """What it comes to, in words: the worst first."""
+    """Summarize the impact on files, worst outcome first."""
     texts = (f"{row.fate}: {row.files} files, {row.bytes} bytes" for row in exposed.rows)
     return ", ".join(texts) or "no file is affected"

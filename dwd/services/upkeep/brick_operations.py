@@ -1,7 +1,7 @@
-"""What an operator makes of bricks: listed, added, drained, taken back, weighed, balanced.
+"""Admin operations on bricks: list, add, drain, undrain, reweight and rebalance.
 
-Rules: what can be refused is refused before anything changes; what a crash leaves is finished by asking again. Bytes
-are moved by the mover and the healer, which go by the records.
+All checks run before anything changes, and repeating a command completes it after a crash. The data itself is moved by
+`Mover` and `Healer`, which follow the brick records.
 """
 
 import math
@@ -34,25 +34,25 @@ from dwd.services.upkeep.pace import Rate
 from dwd.wire.admin import Progress
 from dwd.wire.reports_bricks import BalanceReport, BrickListReport, BrickReport, BrickRow
 
-_WEIGHT_MAX: Final = 1e9  # and as much below 1: placement divides weights by each other
+_WEIGHT_MAX: Final = 1e9  # the minimum is its reciprocal, because placement divides weights by each other
 _POLL_S: Final = 0.5
-_STALLED_S: Final = 150.0  # the mover has tried twice more by then
-_POLL_SHARE: Final = 10  # so many times as long as a count takes is waited before the next
-_BALANCE_MOVES_MAX: Final = 10_000  # of an estimate; what is beyond them is in its sums
+_STALLED_S: Final = 150.0  # long enough for two rebalancer retries
+_POLL_SHARE: Final = 10  # the poll interval is at least this multiple of the time a count takes
+_BALANCE_MOVES_MAX: Final = 10_000  # moves planned for an estimate; the rest appear only in its totals
 
 
 @attrs.define(eq=False)
 class BrickOperations:
-    """Those that keep every byte where it can be read."""
+    """The brick operations that keep all data readable."""
 
     register: BrickRegister
     mover: Mover
     snapshots: Snapshots
     rate: Callable[[], Rate]
-    mirrored_on: Callable[[], Collection[BrickId]]  # bricks with a copy of log and state store
+    mirrored_on: Callable[[], Collection[BrickId]]  # bricks that mirror the log and the state store
 
     async def list(self) -> BrickListReport:
-        """Every brick."""
+        """List every brick that has not been removed."""
         held = await self.snapshots.ask(held_on)
         await self.register.bricks.measure()
         rooms = self.register.bricks.rooms()
@@ -82,10 +82,10 @@ class BrickOperations:
     # ---- add ----
 
     async def add(self, folder: Path, weight: float, domain: str) -> BrickReport:
-        """Take an empty or absent folder in, and begin to balance.
+        """Add an empty or nonexistent directory as a brick, and start rebalancing.
 
         Raises:
-            BadConfig, VolumeMismatch, BrickFault, NoSpace: it cannot become a brick.
+            BadConfig, VolumeMismatch, BrickFault, NoSpace: the directory cannot become a brick.
         """
         place = await self._check_new(folder, weight, domain)
         node = self.register.places.identity.node
@@ -100,7 +100,7 @@ class BrickOperations:
         return self._report(number, Held(), dry_run=False)
 
     async def would_add(self, folder: Path, weight: float, domain: str) -> BrickReport:
-        """What the balance behind add() would move. Raises as that does."""
+        """Estimate what the rebalance after `add` would move. Raises the same errors as `add`."""
         place = await self._check_new(folder, weight, domain)
         register = self.register
         number = await self._unregistered(folder)
@@ -113,18 +113,18 @@ class BrickOperations:
         return replace(report, path=shown_name(os.fsencode(folder)), standing="active", weight=weight)
 
     async def _check_new(self, folder: Path, weight: float, domain: str) -> Domain:
-        """Where a new brick would stand. Raises BadConfig."""
+        """Validate a new brick and return its failure domain. Raises BadConfig."""
         _check_weight(weight)
         await check_folder(folder)
         return parse_domain(domain) if domain else self._own_domain(self.register.places.identity.node)
 
     def _own_domain(self, node: NodeId) -> Domain:
-        """Where this node stands, by its record if it has one."""
+        """Return this node's failure domain, from its record if it has one."""
         known = self.register.metadata.state.find_node(node)
         return default_domain(node) if known is None else known.domain
 
     async def _unregistered(self, folder: Path) -> BrickId | None:
-        """The id that an addition gave which was interrupted before the brick had its record."""
+        """Return the id assigned by an `add` that was interrupted before it wrote the record, if any."""
         register = self.register
         for place in register.places.identity.bricks:
             known = register.metadata.state.find_brick(place.id)
@@ -135,11 +135,11 @@ class BrickOperations:
     # ---- drain ----
 
     async def drain(self, number: BrickId, *, force: bool, dry_run: bool) -> BrickReport:
-        """Have everything moved off a brick.
+        """Start moving all shards off a brick.
 
         Raises:
-            UnknownBrick: there is none.
-            NotSafe: it is the last that takes anything, or what it holds has no place elsewhere.
+            UnknownBrick: there is no such brick.
+            NotSafe: it is the last writable brick, or its shards cannot be placed elsewhere.
         """
         self.register.record(number)
         await self.register.bricks.measure()
@@ -154,9 +154,9 @@ class BrickOperations:
         return replace(report, exposed=exposed, warning=with_awaited(_drain_warning(cost), cost.awaited))
 
     async def take_back(self, number: BrickId, *, dry_run: bool) -> BrickReport:
-        """Have a brick that drains or was ejected in service again. Raises UnknownBrick, NothingToDo."""
+        """Return a draining or ejected brick to service. Raises UnknownBrick, NothingToDo."""
         if self.register.record(number).standing is Standing.ACTIVE:
-            raise NothingToDo(f"brick {number} is in service")
+            raise NothingToDo(f"brick {number} is already in service")
         if not dry_run:
             await self._stand(number, Standing.ACTIVE, "")
         return self._report(number, Held((await self.register.held(number)).shards), dry_run=dry_run)
@@ -167,7 +167,7 @@ class BrickOperations:
         self.mover.wake()
 
     async def wait_empty(self, number: BrickId, show: ShowProgress) -> None:
-        """Until no record names a brick that drains, or it does not drain any more. Raises Stalled."""
+        """Wait until a brick is empty or no longer draining. Raises Stalled if there is no progress."""
         total, least, moved_at = 0, math.inf, trio.current_time()
         while self.register.standing(number) == "draining":
             began = trio.current_time()
@@ -179,14 +179,16 @@ class BrickOperations:
             if held.shards < least:
                 least, moved_at = held.shards, began
             elif began - moved_at > _STALLED_S:
-                why = self.mover.status().problem or "no other brick takes them, or it cannot be read"
-                raise Stalled(f"brick {number} has kept its last {held.shards} shards for {_STALLED_S:.0f} s: {why}")
+                why = self.mover.status().problem or "no other brick accepts them, or the brick cannot be read"
+                raise Stalled(
+                    f"the last {held.shards} shards on brick {number} have not moved for {_STALLED_S:.0f} s: {why}"
+                )
             await trio.sleep(max(_POLL_S, _POLL_SHARE * (trio.current_time() - began)))
 
     # ---- weigh, balance ----
 
     async def weigh(self, number: BrickId, weight: float) -> BrickReport:
-        """Give a brick another share, and begin to balance. Raises UnknownBrick, BadConfig."""
+        """Set a brick's weight and start rebalancing. Raises UnknownBrick, BadConfig."""
         _check_weight(weight)
         self.register.record(number)
         async with self.register.changing():
@@ -195,10 +197,10 @@ class BrickOperations:
         return self._report(number, Held((await self.register.held(number)).shards), dry_run=False)
 
     async def would_weigh(self, number: BrickId, weight: float) -> BrickReport:
-        """What the balance behind weigh() would move. Raises as that does."""
+        """Estimate what the rebalance after `weigh` would move. Raises the same errors as `weigh`."""
         _check_weight(weight)
         self.register.record(number)
-        known = [  # one that takes nothing now would take nothing then
+        known = [  # a brick that is not writable keeps weight 0
             attrs.evolve(one, weight=weight) if one.brick == number and one.weight else one
             for one in candidates(self.register.bricks, within_reserve=False)
         ]
@@ -213,7 +215,7 @@ class BrickOperations:
         return await self.snapshots.ask(plan, show)
 
     async def balance(self, *, dry_run: bool, show: ShowProgress) -> BalanceReport:
-        """Bring every brick to its share."""
+        """Start rebalancing so that every brick holds its weighted share, and return an estimate."""
         planned = await self._plan_balance(candidates(self.register.bricks, within_reserve=False), show)
         if not dry_run:
             self.mover.balance()
@@ -238,24 +240,25 @@ class BrickOperations:
 
 
 async def check_folder(folder: Path) -> None:
-    """Raises BadConfig: the daemon has no folder of yours to begin at, or there can be no such folder."""
+    """Raise BadConfig if the path is invalid or relative; the daemon has its own working directory."""
     if not folder.is_absolute():
-        raise BadConfig(f"folder {folder}: give it from the root, beginning with /")
+        raise BadConfig(f"directory {folder}: the path must be absolute, beginning with /")
     try:
         await trio.to_thread.run_sync(lambda: (folder.exists(), folder.resolve().exists()), abandon_on_cancel=True)
-    except (OSError, ValueError, RuntimeError) as error:  # pathlib's for a NUL, and for links in a circle
+    except (OSError, ValueError, RuntimeError) as error:  # pathlib raises these for a NUL and for symlink loops
         reason = error.strerror if isinstance(error, OSError) else error
-        raise BadConfig(f"folder {folder} cannot be looked at ({reason}): name another") from error
+        raise BadConfig(f"directory {folder} cannot be accessed ({reason}): choose another") from error
 
 
 def _check_weight(weight: float) -> None:
     if not 1 / _WEIGHT_MAX <= weight <= _WEIGHT_MAX:
         raise BadConfig(
-            f"weight {weight:g}: give {1 / _WEIGHT_MAX:g} to {_WEIGHT_MAX:g}; to take a brick out of service, drain it"
+            f"weight {weight:g}: must be between {1 / _WEIGHT_MAX:g} and {_WEIGHT_MAX:g}; to take a brick out of "
+            "service, drain it"
         )
 
 
 def _drain_warning(cost: DrainCost) -> str:
     if cost.is_last:
-        return "it is the last brick that takes anything: until there is another, nothing can be written"
+        return "it is the last writable brick: nothing can be written until another is added"
     return cost.obstacle

@@ -1,7 +1,7 @@
-"""The records of this node's bricks and the set that serves, kept the same: what every operation on bricks is made of.
+"""Primitives for brick operations, which keep the brick records and the live brick set consistent.
 
-Rules: one operation at a time, and none is left half-way by a caller who goes away. A record is durable before what it
-says is done.
+Operations run one at a time and complete even if the caller is cancelled. A record is made durable before it takes
+effect.
 """
 
 import errno
@@ -34,8 +34,8 @@ from dwd.services.upkeep.exposure import Held
 from dwd.wire.reports_bricks import ConditionName, StandingName
 
 _POLL_S: Final = 0.05
-_ANSWER_S_MAX: Final = 5.0  # to a question about a path
-_CHUNK: Final = 256  # segments counted before others get their turn
+_ANSWER_S_MAX: Final = 5.0  # timeout for resolving a path
+_CHUNK: Final = 256  # segments counted between yields
 _STANDINGS: Final[dict[Standing, StandingName]] = {
     Standing.ACTIVE: "active",
     Standing.DRAINING: "draining",
@@ -52,93 +52,93 @@ _CONDITIONS: Final[dict[Condition, ConditionName]] = {
 
 
 class Places(Protocol):
-    """Where the bricks of this node are (dwd.adapters.brick_places). What changes something blocks."""
+    """The directories of this node's bricks (see `dwd.adapters.brick_places`). Changes block."""
 
     @property
     def identity(self) -> VolumeIdentity:
-        """As it stands now."""
+        """The current volume identity."""
 
     def path(self, id_: BrickId) -> Path:
-        """A brick's folder. Raises BadConfig: there is no such brick here."""
+        """Return a brick's directory. Raises BadConfig if this node has no such brick."""
 
     def check_addition(self, path: Path) -> None:
-        """Refuse a folder that add_place() would, and change nothing."""
+        """Run the checks of `add_place` without changing anything."""
 
     def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
-        """Make an absent or empty folder a brick."""
+        """Initialize a nonexistent or empty directory as a brick."""
 
     def check_replacement(self, id_: BrickId, path: Path) -> None:
-        """Refuse what replace_place() would, and change nothing."""
+        """Run the checks of `replace_place` without changing anything."""
 
     def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
-        """Let a brick be in another folder, absent or empty."""
+        """Assign a brick to another directory, which must be nonexistent or empty."""
 
     def drop_place(self, id_: BrickId) -> None:
-        """List a brick no longer."""
+        """Remove a brick from the list."""
 
 
 @attrs.define(eq=False)
 class BrickRegister:
-    """One for all who change bricks."""
+    """The registry shared by all operations that change bricks."""
 
     metadata: Metadata
     segments: Segments
     places: Places
-    open_brick: Callable[[BrickId], Brick]  # the one that is in its place now; blocks
+    open_brick: Callable[[BrickId], Brick]  # opens the brick now in that directory; blocks
     _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     @property
     def bricks(self) -> Bricks:
-        """The set that serves."""
+        """The live brick set."""
         return self.segments.brick_set
 
     @asynccontextmanager
     async def changing(self) -> AsyncIterator[None]:
-        """Nobody else changes bricks meanwhile, and whoever gives up waiting changes nothing half."""
+        """Hold the brick change lock, and shield the change from cancellation."""
         async with self._changing, finishing():
             yield
 
     # ---- records ----
 
     def record(self, number: BrickId) -> BrickRecord:
-        """A brick that was not removed. Raises UnknownBrick."""
+        """Return the record of a brick that has not been removed. Raises UnknownBrick."""
         found = self.metadata.state.find_brick(number)
         if found is None or found.standing is Standing.REMOVED:
             known = ", ".join(str(record.id) for record in self.present())
-            raise UnknownBrick(f"there is no brick {number}; there are {known or 'none'}")
+            raise UnknownBrick(f"there is no brick {number}; known bricks: {known or 'none'}")
         return found
 
     def present(self) -> list[BrickRecord]:
-        """All that were not removed."""
+        """Return the records of all bricks that have not been removed."""
         return [record for record in self.metadata.state.bricks() if record.standing is not Standing.REMOVED]
 
     def domains(self, level: Level) -> int:
-        """In how many failure domains of a level the bricks in service stand, those that are merely away too."""
+        """Count the failure domains at `level` that have in-service bricks, including offline ones."""
         serving = (record for record in self.present() if record.standing is Standing.ACTIVE)
         return len({parse_domain(record.domain).at(level, record.id) for record in serving})
 
     def absent(self) -> set[BrickId]:
-        """Bricks that cannot be read now."""
+        """Return the bricks that are currently unreadable."""
         here = self.bricks.online()
         return {record.id for record in self.metadata.state.bricks() if record.id not in here}
 
     def next_id(self) -> BrickId:
-        """One of this node's own that no brick ever had. Raises Overloaded: it has given them all."""
+        """Return a never-used brick id from this node's range. Raises Overloaded if the range is exhausted."""
         own = brick_range(self.places.identity.node)
         recorded = (record.id for record in self.metadata.state.bricks())
         placed = (place.id for place in self.places.identity.bricks)
         number = max((one for one in (*recorded, *placed) if one in own), default=own.start - 1) + 1
         if number not in own:
-            raise Overloaded(f"this node has given all its {len(own)} ids of bricks, and none is used again")
+            raise Overloaded(f"this node has used all of its {len(own)} brick ids, and ids are never reused")
         return BrickId(number)
 
     async def put(self, record: BrickRecord) -> BrickRecord:
-        """Make a record durable, and have the set heed it. Raises Overloaded: it was changed since it was read."""
+        """Make a record durable and apply it to the brick set. Raises Overloaded on a concurrent change."""
         try:
             await self.metadata.perform(put(record))
         except NamespaceRefusal as refusal:
             if refusal.number == errno.ESTALE:
-                raise Overloaded(f"another node has changed the record of brick {record.id}: ask again") from refusal
+                raise Overloaded(f"another node has changed the record of brick {record.id}: try again") from refusal
             raise
         await self.metadata.barrier()
         known = next(found for found in self.metadata.state.bricks() if found.id == record.id)
@@ -147,7 +147,7 @@ class BrickRegister:
         return known
 
     async def take_in(self, record: BrickRecord) -> None:
-        """Open what is in a brick's place now, and have it serve under this record."""
+        """Open the brick now in the directory, and put it into service under this record."""
         brick = await trio.to_thread.run_sync(self.open_brick, record.id)
         try:
             known = await self.put(replace(record, uuid=brick.uuid))
@@ -160,23 +160,23 @@ class BrickRegister:
         await self.bricks.measure()
 
     async def forget(self, number: BrickId) -> None:
-        """A removed brick serves no more, and is not listed in the data folder. Doing it again finishes it."""
+        """Detach a removed brick and unlist it from the data directory. Safe to repeat after a crash."""
         if number in self.bricks.records():
             self.bricks.detach(number)
         if any(place.id == number for place in self.places.identity.bricks):
             await trio.to_thread.run_sync(self.places.drop_place, number)
 
     async def is_at(self, number: BrickId, folder: Path) -> bool:
-        """Whether a brick's place is this folder, by whatever path; not, if its disk hangs."""
+        """Return whether a brick's path resolves to this directory; False if its disk hangs."""
         place = self.places.path(number)
         with trio.move_on_after(_ANSWER_S_MAX):
             return await trio.to_thread.run_sync(lambda: place.resolve() == folder.resolve(), abandon_on_cancel=True)
         return False
 
-    # ---- what bricks hold ----
+    # ---- brick contents ----
 
     async def held(self, number: BrickId) -> Held:
-        """What records name on a brick now."""
+        """Count the shards and bytes that the segment records place on a brick."""
         shards = size = 0
         leisure = Leisure()
         for seen, segment in enumerate(self.metadata.state.segments(b"S"), 1):
@@ -188,7 +188,7 @@ class BrickRegister:
         return Held(shards, size)
 
     async def writes_ended(self, seconds: float) -> bool:
-        """Wait until what is being written now is named by a record or given up; False if that takes longer."""
+        """Wait until the writes now in flight are committed or abandoned; return False on timeout."""
         begun = set(self.segments.in_flight)
         for _ in range(round(seconds / _POLL_S)):
             if not begun & self.segments.in_flight:
@@ -196,10 +196,10 @@ class BrickRegister:
             await trio.sleep(_POLL_S)
         return not begun & self.segments.in_flight
 
-    # ---- as it is shown ----
+    # ---- display ----
 
     def shown_path(self, number: BrickId) -> str:
-        """A brick's folder, or the node that it is of; empty when it is listed nowhere any more."""
+        """Return a local brick's directory or a remote brick's node; empty if it is no longer listed."""
         record = self.metadata.state.find_brick(number)
         if record is not None and record.node != self.places.identity.node:
             node = self.metadata.state.find_node(record.node)
@@ -210,21 +210,21 @@ class BrickRegister:
             return ""
 
     def standing(self, number: BrickId) -> StandingName:
-        """What was made of it."""
+        """Return a brick's admin state."""
         record = self.metadata.state.find_brick(number)
         return "removed" if record is None else _STANDINGS[record.standing]
 
     def weight(self, number: BrickId) -> float:
-        """Its share of what is placed."""
+        """Return a brick's placement weight."""
         record = self.metadata.state.find_brick(number)
         return 0.0 if record is None else record.weight
 
     def state(self, number: BrickId) -> ConditionName:
-        """How it is at the moment."""
+        """Return a brick's current condition."""
         return _CONDITIONS[self.bricks.condition(number).condition]
 
     def evidence(self, number: BrickId) -> str:
-        """Why it is not online, or stands as it does."""
+        """Return why a brick is not online or not active."""
         condition = self.bricks.condition(number)
         record = self.metadata.state.find_brick(number)
         note = "" if record is None or record.standing is Standing.ACTIVE else record.note
@@ -232,5 +232,5 @@ class BrickRegister:
 
 
 def working(bricks: Bricks, number: BrickId) -> bool:
-    """Whether a brick is here and nothing speaks against it."""
+    """Return whether a brick is online and neither suspected nor ejected."""
     return bricks.find(number) is not None and not bricks.doubtful(number)

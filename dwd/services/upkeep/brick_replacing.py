@@ -1,7 +1,7 @@
-"""Give up what a brick holds: another folder takes its place, or it is removed.
+"""Replacement and removal of bricks, the operations that discard a brick's shards.
 
-Rules: a brick that works gives nothing up that no other bricks could give: it is drained first. Its old folder stays
-as it is. What a crash leaves is finished by asking again.
+A healthy brick must be drained first if it holds data that the other bricks cannot reconstruct. The old directory is
+left untouched. Repeating a command completes it after a crash.
 """
 
 from collections.abc import Callable
@@ -38,36 +38,36 @@ from dwd.services.upkeep.pace import Rate
 from dwd.wire.admin import Progress
 from dwd.wire.reports_bricks import BrickReport
 
-_WRITES_S_MAX: Final = 30.0  # refuse: writes that had begun do not end
+_WRITES_S_MAX: Final = 30.0  # the operation is refused if in-flight writes take longer
 _POLL_S: Final = 0.5
-_IDLE_S_MAX: Final = 30.0  # that healing may rest before it counts as done with what it can do
+_IDLE_S_MAX: Final = 30.0  # healing counts as stalled after being idle for this long
 
 
 @attrs.define(eq=False)
 class BrickReplacing:
-    """The two operations."""
+    """The replace and remove operations."""
 
     register: BrickRegister
     mover: Mover
     healer: Healer
     snapshots: Snapshots
-    room_of: Callable[[Path], BrickSpace]  # of a folder that may be absent; blocks
+    room_of: Callable[[Path], BrickSpace]  # the directory need not exist; blocks
     rate: Callable[[], Rate]
 
     async def replace(self, number: BrickId, folder: Path, *, force: bool, dry_run: bool) -> BrickReport:
-        """Let an empty folder take the place of a brick; its shards are then computed from the others.
+        """Replace a brick with an empty directory. Its shards are then rebuilt from the other bricks.
 
         Raises:
-            UnknownBrick: there is none.
-            BrickInUse, NotSafe: it works, or has bytes that no other brick has.
-            TooSmall: the folder has less room than what the brick holds.
-            BadConfig, VolumeMismatch, BrickFault, NoSpace: the folder cannot become a brick.
+            UnknownBrick: there is no such brick.
+            BrickInUse, NotSafe: the brick is healthy, or holds data that no other brick has.
+            TooSmall: the directory has less free space than the brick holds.
+            BadConfig, VolumeMismatch, BrickFault, NoSpace: the directory cannot become a brick.
         """
         await check_folder(folder)
         self.register.record(number)
         async with self.register.changing():
             begun = await self._has_begun(number, folder)
-            await self.register.bricks.inspect(number)  # the last look may be of before its disk was pulled
+            await self.register.bricks.inspect(number)  # the last probe may predate the disk's removal
             cost = await self._cost(number)
             if not begun:
                 check_replacement(number, cost, works=working(self.register.bricks, number), force=force)
@@ -82,25 +82,31 @@ class BrickReplacing:
         return self._report(number, cost, dry_run=dry_run)
 
     async def _has_begun(self, number: BrickId, folder: Path) -> bool:
-        """Whether this was interrupted before the record knew. Raises BrickInUse: the folder is the brick itself."""
+        """Return whether this replacement was interrupted before the record was updated.
+
+        Raises BrickInUse if the directory is the brick itself.
+        """
         register = self.register
         if not await register.is_at(number, folder):
             return False
         try:
             brick = await trio.to_thread.run_sync(register.open_brick, number)
         except BrickFault:
-            return False  # its disk is gone or another, empty one is mounted there: the place is the same
+            return False  # same path, but the disk is gone or an empty one is mounted there
         uuid = brick.uuid
         brick.close()
-        if register.record(number).uuid in {uuid, b""}:  # nothing: it is not registered yet, and this is it
-            raise BrickInUse(f"{folder} is brick {number} itself: name another folder")
+        if register.record(number).uuid in {uuid, b""}:  # empty: this is the brick, not yet registered
+            raise BrickInUse(f"{folder} is brick {number} itself: choose another directory")
         return True
 
     async def _exchange(self, number: BrickId, folder: Path) -> None:
-        """Raises Overloaded, and what replace_place() raises; the brick is then written as before."""
+        """Switch the brick to the new directory. On failure, the old one stays in use.
+
+        Raises Overloaded, and the errors of `replace_place`.
+        """
         bricks = self.register.bricks
         record = bricks.records()[number]
-        bricks.update(replace(record, weight=0.0))  # nothing new goes there, and what goes there now is named
+        bricks.update(replace(record, weight=0.0))  # stop new writes while those in flight commit
         try:
             await self._await_writes(number)
             await trio.to_thread.run_sync(self.register.places.replace_place, number, folder)
@@ -109,10 +115,10 @@ class BrickReplacing:
 
     async def _await_writes(self, number: BrickId) -> None:
         if not await self.register.writes_ended(_WRITES_S_MAX):
-            raise Overloaded(f"writes that may be for brick {number} have not ended for {_WRITES_S_MAX:.0f} s")
+            raise Overloaded(f"writes that may involve brick {number} did not finish within {_WRITES_S_MAX:.0f} s")
 
     async def wait_rebuilt(self, number: BrickId, show: ShowProgress) -> None:
-        """Until a brick has what the records name there. Raises Stalled: it went, or healing can do no more."""
+        """Wait until a brick has all its recorded shards. Raises Stalled if it goes offline or healing stalls."""
         idle_since, most = trio.current_time(), 0
         while (brick := self.register.bricks.find(number)) is not None:
             there, held = 0, await self.register.held(number)
@@ -126,17 +132,17 @@ class BrickReplacing:
                 idle_since, most = trio.current_time(), there
             elif trio.current_time() - idle_since > _IDLE_S_MAX:
                 why = healing.problem or "too few of their other shards can be read"
-                raise Stalled(f"brick {number} is replaced, and lacks {held.shards - there} shards: {why}")
+                raise Stalled(f"brick {number} was replaced but still lacks {held.shards - there} shards: {why}")
             await trio.sleep(_POLL_S)
-        raise Stalled(f"brick {number} went while it was rebuilt: {self.register.evidence(number)}")
+        raise Stalled(f"brick {number} went offline during its rebuild: {self.register.evidence(number)}")
 
     async def remove(self, number: BrickId, *, force: bool, dry_run: bool) -> BrickReport:
-        """Forget a brick; its folder stays as it is.
+        """Remove a brick from the volume, leaving its directory untouched.
 
         Raises:
-            UnknownBrick: there is none.
-            BrickInUse: it holds something, or is in service.
-            NotSafe: it is the last.
+            UnknownBrick: there is no such brick.
+            BrickInUse: the brick holds shards or is in service.
+            NotSafe: it is the last brick.
         """
         async with self.register.changing():
             if self._is_half_removed(number):
@@ -144,7 +150,7 @@ class BrickReplacing:
                 return self._report(number, LossCost(Held(), Exposed((), 0, 0, 0, 0, 0)), dry_run=False)
             record = self.register.record(number)
             if len(self.register.present()) == 1:
-                raise NotSafe(f"brick {number} is the last of the volume: add another first")
+                raise NotSafe(f"brick {number} is the volume's last brick: add another first")
             if not force:
                 await self._await_writes(number)
             await self.register.bricks.inspect(number)
@@ -160,7 +166,7 @@ class BrickReplacing:
         return replace(report, standing="removed")
 
     def _is_half_removed(self, number: BrickId) -> bool:
-        """Whether a removal was interrupted when the record knew, and the data folder did not."""
+        """Return whether a removal updated the record but was interrupted before updating the data directory."""
         places = self.register.places.identity.bricks
         return self.register.standing(number) == "removed" and any(place.id == number for place in places)
 
@@ -176,7 +182,7 @@ class BrickReplacing:
         return await judge() if await doubts.look(self.register.metadata.state, self.register.segments) else cost
 
     def _report(self, number: BrickId, cost: LossCost, *, dry_run: bool) -> BrickReport:
-        warning = f"without what it holds, {worst(cost.exposed)}" if cost.held.shards else ""
+        warning = f"without its shards, {worst(cost.exposed)}" if cost.held.shards else ""
         return BrickReport(
             id=number,
             path=self.register.shown_path(number),

@@ -1,7 +1,7 @@
-"""Which segments somebody in this process is moving shards of: one at a time for each segment.
+"""Per-segment locks for moving shards within this process.
 
-Rules: a shard file that a claim covers is nobody's orphan; who removes or writes shards of a segment that
-a record names holds its claim. Claims are of this process only: what a crash leaves is found by the sweep.
+A task must hold the lock to write or remove shards of a recorded segment, and the shard files of a locked segment never
+count as unreferenced. The locks are local to the process; the sweep finds whatever a crash leaves behind.
 """
 
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from dwd.model.ids import SegmentId
 
 
 class Claims:
-    """The segments whose shards are on their way."""
+    """The set of locked segments."""
 
     def __init__(self) -> None:
         self._held: set[SegmentId] = set()
@@ -21,7 +21,7 @@ class Claims:
 
     @contextmanager
     def claim(self, segment: SegmentId) -> Iterator[bool]:
-        """Hold a segment; False if somebody else does: leave it alone then."""
+        """Try to lock a segment. Yields False if it is already locked; the caller must then leave it alone."""
         if segment in self._held:
             yield False
             return

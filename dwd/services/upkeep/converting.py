@@ -1,10 +1,13 @@
-"""Perform conversions: hand a policy down to what is below a directory, and write its bytes anew at that protection.
+"""Protection conversions: propagating a policy down a directory tree and rewriting its data to match.
 
-Rules: a conversion is a record of the state, so a restart goes on with it: from the beginning, which finds what is done
-already and leaves it. Files are read and written meanwhile; what moved in, or was written at the old protection, is
-caught by another pass, until one finds nothing; what is being stored when a pass begins is named before it looks. One
-conversion at a time, within the budget of background work. One that cannot read all of its bytes is not done: it says
-so, lets the others go first, and is tried again.
+A conversion is a record in the state, so it resumes after a restart. It then starts from the beginning and skips what
+is already done.
+
+Files remain in use meanwhile. Passes are repeated until one finds nothing to do, which catches files moved in or
+written at the old protection. Each pass first waits for in-flight writes to commit.
+
+One conversion runs at a time, within the background budget. A conversion that cannot read all its data stays
+unfinished: it reports the problem, yields to the others and is retried later.
 """
 
 from collections import defaultdict
@@ -40,44 +43,44 @@ from dwd.services.upkeep.arriving import ARRIVALS_AT_ONCE, Arriving, unreadable
 from dwd.services.upkeep.pacing import Pacer
 from dwd.services.upkeep.repacker import Repacker
 
-_WALK_INODES: Final = 256  # of one step
-_LOOK_S: Final = 1.0  # for what an operator said to another node
-_PERIOD_S: Final = 60.0  # between two turns when nothing has changed
-_RETRY_S: Final = 10.0  # after a full volume or bricks that failed
+_WALK_INODES: Final = 256  # inodes per step
+_LOOK_S: Final = 1.0  # poll interval for changes made through another node
+_PERIOD_S: Final = 60.0  # interval between rounds when nothing has changed
+_RETRY_S: Final = 10.0  # retry delay after a full volume or brick failures
 _RETRY_S_MAX: Final = 600.0
-_REST_FACTOR: Final = 10  # times as long as it took to find that bytes cannot be read: that walks the whole tree
-_VAIN_PASSES: Final = 2  # in a row: what the first has left may merely have changed while it was copied
-_SETTLE_S: Final = 0.02  # between two looks whether what was being stored is named
+_REST_FACTOR: Final = 10  # back-off as a multiple of the time spent finding unreadable data, a full tree walk
+_VAIN_PASSES: Final = 2  # consecutive passes without progress; the first may only have raced with writes
+_SETTLE_S: Final = 0.02  # poll interval while in-flight writes commit
 
 
 @attrs.frozen
 class ConversionStatus:
-    """One conversion; the totals are as they were counted at its start, 0 until then."""
+    """The progress of one conversion. The totals are counted when it starts, and are 0 until then."""
 
     number: InodeNumber
-    protection: Protection | None  # None: the volume's
+    protection: Protection | None  # None: the volume's default
     previous: Protection | None
     state: ConversionState
     started: int  # ns since 1970
     passes: int = 0
-    files: int = 0  # looked at by this pass
+    files: int = 0  # examined in this pass
     files_total: int = 0
-    bytes_done: int = 0  # written anew since the daemon's start
+    bytes_done: int = 0  # rewritten since the daemon started
     bytes_total: int = 0
-    left: int = 0  # extents of this pass that stayed: they changed meanwhile, or cannot be read (fsck tells)
-    problem: str = ""  # why it waits
+    left: int = 0  # extents skipped in this pass because they changed or are unreadable (see fsck)
+    problem: str = ""  # why it is blocked
 
 
 @attrs.frozen
 class _Stuck:
-    """A conversion of which only what cannot be read is left."""
+    """A conversion whose remaining data is all unreadable."""
 
     problem: str
     retry_at: float  # trio's clock
 
 
 class Converter:
-    """One task for table J, which says what is to be done, and one for what was moved."""
+    """The tasks that run the conversions listed in table J and convert moved inodes."""
 
     def __init__(
         self,
@@ -95,24 +98,25 @@ class Converter:
         self._open_snapshot = open_snapshot
         self._wake = trio.Event()
         self._current: ConversionStatus | None = None
-        self._stuck: dict[ConversionRecord, _Stuck] = {}  # an operator's word makes another record: it is tried at once
+        # an admin command changes the record, which triggers an immediate retry
+        self._stuck: dict[ConversionRecord, _Stuck] = {}
         self.arriving = Arriving(metadata, repacker, pacer, self._default, self._settle, self._tell)
 
-    # What an operator asks for
+    # Admin commands
 
     async def start(
         self, number: InodeNumber, protection: Protection | None, *, inherited: Protection | None = None
     ) -> None:
-        """Set a policy and begin to convert what it reaches. None takes the policy away.
+        """Set a policy and start converting what it covers. A `protection` of None clears the policy.
 
-        A file does not know its directory: `inherited` is what it is to have then.
+        A file does not know its directory, so `inherited` gives the protection it gets when its policy is cleared.
 
         Raises:
-            NamespaceRefusal: it is gone, or neither a file nor a directory.
+            NamespaceRefusal: the inode no longer exists, or is neither a file nor a directory.
         """
         row = self._metadata.state.policy(number)
         await self._set(SetPolicy(number, protection), inherited)
-        now = self._metadata.state.policy(number)  # which remembers what stood there before, also if it is said twice
+        now = self._metadata.state.policy(number)  # keeps the previous policy even if the command is repeated
         previous = now.previous if now is not None else None if row is None else row.protection
         await self._put(number, protection, previous, ConversionState.RUNNING)
 
@@ -122,30 +126,32 @@ class Converter:
             await self._metadata.perform(SetProtection(command.number, inherited))
 
     async def pause(self, number: InodeNumber) -> None:
-        """Stop converting; the policy stands. Raises NamespaceRefusal: it is gone."""
+        """Pause a conversion; the policy stays in effect. Raises NamespaceRefusal if the inode is gone."""
         await self._say(number, ConversionState.PAUSED)
 
     async def resume(self, number: InodeNumber) -> None:
-        """Go on. Raises NamespaceRefusal: it is gone."""
+        """Resume a conversion. Raises NamespaceRefusal if the inode is gone."""
         await self._say(number, ConversionState.RUNNING)
 
     async def revert(self, number: InodeNumber, *, inherited: Protection | None = None) -> None:
-        """Convert back to the policy that stood there before; done already or not.
+        """Convert back to the previous policy, whether or not the conversion has finished.
 
         Raises:
-            NothingToDo: there is none, or it was done before.
-            NamespaceRefusal: it is gone.
+            NothingToDo: no previous policy is known, or it was already restored.
+            NamespaceRefusal: the inode no longer exists.
         """
         record = self._metadata.state.policy(number) or self._metadata.state.conversion(number)
         if record is None:
-            raise NothingToDo("no protection was set there that is still known: set the mode that it is to have")
+            raise NothingToDo("there is no recorded protection change to revert: set the mode you want")
         if record.previous == record.protection:
-            raise NothingToDo(f"it has {_named(record.protection)} as before already: set the mode that it is to have")
+            raise NothingToDo(
+                f"it already has its previous setting, {_named(record.protection)}: set the mode you want"
+            )
         await self._set(SetPolicy(number, record.previous, reverts=True), inherited)
         await self._put(number, record.previous, record.previous, ConversionState.RUNNING)
 
     async def _say(self, number: InodeNumber, state: ConversionState) -> None:
-        """Of a conversion that there is: one that ends meanwhile is not begun anew."""
+        """Set the state of an existing conversion, without restarting one that finishes concurrently."""
 
         def decide() -> PutConversion | None:
             record = self._metadata.state.conversion(number)
@@ -167,15 +173,15 @@ class Converter:
         self._tell()
 
     def _tell(self) -> None:
-        """Table J has changed."""
+        """Signal that table J has changed."""
         self._wake.set()
 
     def status(self) -> tuple[ConversionStatus, ...]:
-        """An immutable snapshot: every conversion that is not done, and one for each policy with arrivals."""
+        """Return the status of every unfinished conversion, plus one for each policy with pending moved inodes."""
         return (*map(self._status_of, self._metadata.state.conversions()), *self._arrived())
 
     def _arrived(self) -> Iterator[ConversionStatus]:
-        """Of the first ones: there may be any number."""
+        """Yield statuses for the first batch of moved inodes only, since their number is unlimited."""
         state = self._metadata.state
         came: defaultdict[InodeNumber, list[int]] = defaultdict(list)
         for row in arrivals.waiting(state, InodeNumber(0), ARRIVALS_AT_ONCE):
@@ -192,10 +198,10 @@ class Converter:
         problem = status.problem or ("" if stuck is None else stuck.problem)
         return attrs.evolve(status, state=record.state, problem=problem)
 
-    # The work
+    # Background work
 
     async def run(self) -> None:
-        """Convert for ever."""
+        """Run conversions until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.arriving.run)
             await self._run()
@@ -221,7 +227,7 @@ class Converter:
                 return
 
     async def convert(self, record: ConversionRecord) -> None:
-        """Until it is done, paused, or another one; or until all that is left cannot be read."""
+        """Run a conversion until it is done, paused or replaced, or only unreadable data remains."""
         self._current = _status(record)
         await self._count_totals(record)
         vain, progressed = 0, trio.current_time()
@@ -243,19 +249,19 @@ class Converter:
         self._stuck[record] = _Stuck(unreadable(self._current.left), now + rest_s)
 
     def _ending(self, record: ConversionRecord) -> DropConversion | None:
-        """Unless it is another by now: an operator's word may stand in the log that is not applied here yet."""
+        """Return the command that ends the conversion, unless an admin command has changed it meanwhile."""
         now = self._metadata.state.conversion(record.number)
         return None if now is None or not self._stands(record) else DropConversion(record.number, now.changed)
 
     async def _settle(self) -> None:
-        """Wait until what is being stored now is named: its protection was chosen before this pass."""
+        """Wait for in-flight writes to commit, since their protection was chosen before this pass."""
         waiting = set(self._segments.in_flight)
         while waiting:
             await trio.sleep(_SETTLE_S)
             waiting &= self._segments.in_flight
 
     def _stands(self, record: ConversionRecord) -> bool:
-        """Whether it is still what was begun."""
+        """Return whether the conversion is still running with the same target."""
         now = self._metadata.state.conversion(record.number)
         return now is not None and now.state is ConversionState.RUNNING and now.protection == record.protection
 
@@ -271,7 +277,7 @@ class Converter:
             )
 
     async def _count_totals(self, record: ConversionRecord) -> None:
-        """As the last flush of the store has it: what is younger is counted too late, and converted all the same."""
+        """Count the totals as of the store's last flush. Newer files are not counted but are still converted."""
         wanted = effective(self._metadata.state, record.number, self._default)
 
         def count() -> tuple[int, int]:
@@ -286,7 +292,7 @@ class Converter:
             self._current = attrs.evolve(self._current, files_total=files, bytes_total=length)
 
     async def _pass(self, record: ConversionRecord) -> bool:
-        """Walk all that it reaches once; whether there was anything to do."""
+        """Walk the conversion's tree once and return whether there was anything to do."""
         if self._current is not None:
             self._current = attrs.evolve(self._current, passes=self._current.passes + 1, files=0, left=0)
         found = False
@@ -301,16 +307,16 @@ class Converter:
         return found
 
     async def _hand_down(self, walk: PolicyWalk) -> bool:
-        """The protection of files and directories, a batch in one append of the log."""
+        """Set the protection of a batch of inodes in one log append, and return whether there were any."""
         for change in walk.changes:
-            self._metadata.submit(change, lambda _: None)  # one that changed meanwhile is met by the next pass
+            self._metadata.submit(change, lambda _: None)  # the next pass handles concurrent changes
         self._metadata.pump()
         if self._metadata.is_behind:
             await self._metadata.catch_up()
         return bool(walk.changes)
 
     async def _rewrite(self, record: ConversionRecord, walk: PolicyWalk) -> bool:
-        """The bytes of files; whether any were."""
+        """Rewrite the data of a batch of files and return whether any was rewritten."""
         found = False
         for step in conversion_steps(self._metadata.state, walk.files, self._default):
             if not self._stands(record):
@@ -321,7 +327,7 @@ class Converter:
         return found
 
     async def _perform(self, record: ConversionRecord, step: ConversionStep) -> bool:
-        """Write a plan's bytes anew; False: nothing of it could be."""
+        """Rewrite a plan's data, and return False if none of it could be moved."""
         plan = step.plan
         while self._stands(record):
             await self._pacer.spend(2 * plan.bytes, plan.protection.width)
@@ -337,14 +343,14 @@ class Converter:
         return True
 
     async def _pause(self) -> None:
-        """Before another attempt; an operator's word ends it."""
+        """Wait before a retry. An admin command ends the wait."""
         self._wake = trio.Event()
         with trio.move_on_after(_RETRY_S):
             await self._wake.wait()
 
 
 def _named(protection: Protection | None) -> str:
-    return "what is above it" if protection is None else protection.name
+    return "the inherited protection" if protection is None else protection.name
 
 
 def _is_same(status: ConversionStatus, record: ConversionRecord) -> bool:

@@ -1,8 +1,8 @@
-"""Damage that a read has met here goes to whoever mends: the healer of the node that leads.
+"""Forwarding of shard damage found by local reads to the leader's healer.
 
-Rules: on the leader that is its own healer, at once; on any other node one task tells the leader, a batch at a time,
-each shard once in a while however often it is met. What waits and what was told is bounded: what finds no room is met
-again by the next read or scrub. What a node tells is only a hint: the healer looks before it mends.
+On the leader, reports go straight to the local healer. On other nodes, a task sends them to the leader in batches,
+rate-limited per shard. The queue and the history are bounded; the next read or scrub finds dropped damage again. A
+report is only a hint: the healer verifies a shard before repairing it.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,34 +15,34 @@ from dwd.model.errors import DwError
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.namespace.state import State
 
-_WAITING_MAX: Final = 4096  # drop
-_TOLD_MAX: Final = 4096  # forget the oldest: it may be told once more than needed
+_WAITING_MAX: Final = 4096  # further reports are dropped
+_TOLD_MAX: Final = 4096  # the oldest entry is evicted, which at worst causes a duplicate report
 _BATCH: Final = 512
-_PAUSE_S: Final = 0.1  # lets a batch gather
-_AGAIN_S: Final = 60.0  # what is met again so much later was not mended, or not heard of
-_RETRY_S: Final = 2.0  # when nobody leads, or the leader cannot be reached
+_PAUSE_S: Final = 0.1  # lets a batch accumulate
+_AGAIN_S: Final = 60.0  # damage still seen after this long was not repaired, or its report was lost
+_RETRY_S: Final = 2.0  # retry delay while there is no reachable leader
 
 Shard: TypeAlias = tuple[SegmentId, ShardIndex]
 Mend: TypeAlias = Callable[[SegmentId, ShardIndex], None]
-Tell: TypeAlias = Callable[[Sequence[Shard]], Awaitable[None]]  # raises DwError: nobody leads, or it is away
+Tell: TypeAlias = Callable[[Sequence[Shard]], Awaitable[None]]  # raises DwError if there is no reachable leader
 
 
 class DamageReports:
-    """What this node has met, and what others tell it when it leads."""
+    """The damage found on this node and, on the leader, the damage reported by other nodes."""
 
     def __init__(self, state: State, leads: Callable[[], bool], mend: Mend, tell: Tell) -> None:
-        """`mend`: this node's healer."""
+        """Initialize the queue. `mend` passes a shard to this node's healer."""
         self._state = state
         self._leads = leads
         self._mend = mend
         self._tell = tell
         self._waiting: dict[Shard, None] = {}
-        self._told: dict[Shard, float] = {}  # when, in order
+        self._told: dict[Shard, float] = {}  # time of the last report, oldest first
         self._news = trio.Event()
         self.dropped = 0
 
     def damaged(self, segment: SegmentId, index: ShardIndex) -> None:
-        """A shard could not be read from a brick that is here. Never blocks; may be told often of one shard."""
+        """Report an unreadable shard on an online brick. Never blocks, and duplicates are harmless."""
         if self._leads():
             self._mend(segment, index)
             return
@@ -56,14 +56,14 @@ class DamageReports:
         self._news.set()
 
     def heard(self, shards: Sequence[Shard]) -> None:
-        """What another node has met, told to this one because it leads."""
+        """Pass the damage that another node reported to this leader on to the healer."""
         for segment, index in shards:
             known = self._state.find_segment(segment)
-            if known is not None and index < len(known.bricks):  # else it was freed meanwhile
+            if known is not None and index < len(known.bricks):  # otherwise it has been freed
                 self._mend(segment, index)
 
     async def run(self) -> None:
-        """Tell the leader, for ever."""
+        """Send reports to the leader until cancelled."""
         while True:
             await self._news.wait()
             self._news = trio.Event()
@@ -73,7 +73,7 @@ class DamageReports:
     async def _tell_all(self) -> None:
         while self._waiting:
             batch = list(islice(self._waiting, _BATCH))
-            if self._leads():  # by now
+            if self._leads():  # this node has become the leader meanwhile
                 for segment, index in batch:
                     self._mend(segment, index)
             else:

@@ -1,6 +1,7 @@
-"""Shards that count as bad and may be sound: looked at before a segment is called unreadable for their sake.
+"""Verification of suspect shards before a segment is declared unreadable because of them.
 
-A census does not know what was moved to its brick since, and a reader reports a shard that was moved away under him.
+A shard may be wrongly suspected: an inventory misses shards moved to its brick later, and a reader reports a shard that
+was moved during the read.
 """
 
 from collections.abc import Collection
@@ -13,11 +14,11 @@ from dwd.placement.losses import margin, missing_shards
 from dwd.services.segments.segments import Segments
 from dwd.services.upkeep.exposure import BadShards
 
-_SEGMENTS_MAX: Final = 64  # are looked at; more than so many are no accident
+_SEGMENTS_MAX: Final = 64  # segments verified at most; more than this indicates real damage
 
 
 class Doubts:
-    """Of one question: what becomes of segments without the bricks `gone`."""
+    """The suspect shards that affect one query about the loss of the bricks in `gone`."""
 
     def __init__(self, bad: BadShards, gone: Collection[BrickId]) -> None:
         self._bad = bad
@@ -26,7 +27,7 @@ class Doubts:
         self._sound: set[tuple[SegmentId, ShardIndex, BrickId]] = set()
 
     def bad(self, segment: Segment) -> Collection[ShardIndex]:
-        """As BadShards, but for what was found sound. For one thread at a time."""
+        """Return a segment's bad shards, excluding those verified as intact. Not thread-safe."""
         left = [one for one in self._bad(segment) if (segment.id, one, segment.bricks[one]) not in self._sound]
         is_decisive = left and margin(segment, missing_shards(segment, self._gone, left)) < 0
         if is_decisive and len(self._decisive) < _SEGMENTS_MAX:
@@ -34,7 +35,7 @@ class Doubts:
         return left
 
     async def look(self, state: State, segments: Segments) -> bool:
-        """Read those that made a segment unreadable, where they are now; whether there were any."""
+        """Verify the suspects that made a segment unreadable, and return whether there were any."""
         for number, indices in self._decisive.items():
             segment = state.find_segment(number)
             for index in indices:

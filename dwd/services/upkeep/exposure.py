@@ -1,6 +1,7 @@
-"""What would become of files if bricks were lost, or could not be emptied: exact numbers, and the first paths.
+"""Impact on files of losing or draining bricks, with exact totals and example paths.
 
-Over a state that does not change meanwhile. Memory is bounded by the number of paths that are asked for.
+The analysis runs on a state that does not change meanwhile. Memory use is bounded by the number of example paths
+requested.
 """
 
 from collections import Counter
@@ -22,28 +23,28 @@ from dwd.services.metadata.snapshots import BEAT_EVERY, Beat
 from dwd.wire.reports_bricks import ExposureRow
 
 T = TypeVar("T")
-EXAMPLES: Final = 10  # paths of each kind, unless more are asked for
+EXAMPLES: Final = 10  # default number of example paths per outcome
 _FATES: Final = tuple(Fate)  # the worst first
 _SOUND: Final = len(_FATES)
 
 
-BadShards: TypeAlias = Callable[[Segment], Collection[ShardIndex]]  # damaged or absent, on bricks that are here
+BadShards: TypeAlias = Callable[[Segment], Collection[ShardIndex]]  # damaged or missing, on online bricks
 
 
 @attrs.frozen
 class Judged:
-    """What becomes of one segment."""
+    """The outcome for one segment."""
 
     fate: Fate
     missing: Collection[ShardIndex]
 
 
-Judge: TypeAlias = Callable[[Segment], Judged | None]  # None: nothing
+Judge: TypeAlias = Callable[[Segment], Judged | None]  # None: unaffected
 
 
 @attrs.frozen
 class Held:
-    """What records name on a brick."""
+    """The shards and bytes that the segment records place on a brick."""
 
     shards: int = 0
     bytes: int = 0
@@ -51,22 +52,22 @@ class Held:
 
 @attrs.frozen
 class Exposed:
-    """The answer."""
+    """The result of an impact analysis."""
 
-    rows: tuple[ExposureRow, ...]  # of those fates that there are
-    files: int  # with bytes, of the whole volume
+    rows: tuple[ExposureRow, ...]  # one per outcome that occurs
+    files: int  # files with data in the whole volume
     bytes: int
-    rebuild_bytes: int  # of shards, to have all that is readable at full width again
-    touched_bytes: int  # read and written for that
-    homeless: int  # shards of them for which no brick is left
+    rebuild_bytes: int  # shard bytes to rebuild to restore all readable segments to full width
+    touched_bytes: int  # bytes read and written by that rebuild
+    homeless: int  # shards to rebuild that have no target brick
 
     def segments(self, fate: Fate) -> int:
-        """How many have it."""
+        """Return the number of segments with this outcome."""
         return next((row.segments for row in self.rows if row.fate == fate.value), 0)
 
 
 def judge_loss(gone: Collection[BrickId], bad: BadShards) -> Judge:
-    """What becomes of a segment without these bricks, and these shards."""
+    """Return a classifier of segments for the loss of these bricks and bad shards."""
 
     def judge(segment: Segment) -> Judged | None:
         missing = missing_shards(segment, gone, bad(segment))
@@ -76,18 +77,18 @@ def judge_loss(gone: Collection[BrickId], bad: BadShards) -> Judge:
 
 
 def judge_loss_of(brick: BrickId, gone: Collection[BrickId], bad: BadShards) -> Judge:
-    """The same, of the segments that have a shard on one brick."""
+    """Return a classifier like `judge_loss`, limited to the segments with a shard on one brick."""
     judge = judge_loss({*gone, brick}, bad)
     return lambda segment: judge(segment) if brick in segment.bricks else None
 
 
 def judge_silence(_: Segment) -> Judged:
-    """Where the metadata do not answer, no segment is found."""
+    """Classify every segment as unreadable, as it is when the metadata is unavailable."""
     return Judged(Fate.UNREADABLE, ())
 
 
 def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> Judge:
-    """Degraded is what the other bricks cannot hold at its protection."""
+    """Return a classifier that marks as degraded the segments that the remaining bricks cannot hold."""
     chooser = Chooser(attrs.evolve(one, weight=0.0) if one.brick == leaving else one for one in candidates)
 
     def judge(segment: Segment) -> Judged | None:
@@ -101,9 +102,10 @@ def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> Judge:
 def expose(
     state: State, judge: Judge, limit: int, beat: Beat, takers: Takers | None = None, inline: Fate | None = None
 ) -> Exposed:
-    """Count it all. A file counts once, by the worst that becomes of it; its bytes count by what becomes of each.
+    """Compute the impact on the whole volume.
 
-    `takers`: who could take what is built anew. `inline`: what becomes of bytes that lie in the metadata.
+    A file counts once, under its worst outcome; each of its bytes counts under its own outcome. `takers` gives the
+    bricks that could receive rebuilt shards. `inline` is the outcome for data stored inline in the metadata.
     """
     files, sizes, segments = Counter[int](), Counter[int](), Counter[int]()
     first: dict[int, list[InodeNumber]] = {code: [] for code in range(_SOUND)}
@@ -139,7 +141,7 @@ def expose(
 
 
 def _homeless(segment: Segment, missing: Collection[ShardIndex], takers: Takers) -> int:
-    """How many of a segment's missing shards nobody could take; a damaged one goes where it was."""
+    """Count a segment's missing shards that have no target brick. A damaged shard is rebuilt in place."""
     has = {brick for i, brick in enumerate(segment.bricks) if i not in missing or takers.takes(brick)}
     lost = [i for i in missing if not takers.takes(segment.bricks[i])]
     for placed in range(len(lost)):
@@ -151,13 +153,13 @@ def _homeless(segment: Segment, missing: Collection[ShardIndex], takers: Takers)
 
 
 def bytes_without_room(state: State, leaving: BrickId, takers: Takers, beat: Beat) -> int:
-    """Of the shards on a brick, those that nobody could take."""
+    """Return the size of the shards on a brick that no other brick could take."""
     held = (segment for segment in _beaten(state.segments(b"S"), beat) if leaving in segment.bricks)
     return sum(shard_bytes(one) for one in held if takers.take(one, set(one.bricks) - {leaving}) is None)
 
 
 def held_on(state: State, beat: Beat) -> dict[BrickId, Held]:
-    """What records name on each brick."""
+    """Return the shards and bytes that the segment records place on each brick."""
     shards, sizes = Counter[BrickId](), Counter[BrickId]()
     for segment in _beaten(state.segments(b"S"), beat):
         size = shard_bytes(segment)
@@ -179,4 +181,4 @@ def _code(judged: Judged | None) -> int:
 
 
 def _shown(path: bytes | None, number: InodeNumber) -> str:
-    return f"(deleted, and still open: inode {number})" if path is None else shown_name(path)
+    return f"(deleted but still open: inode {number})" if path is None else shown_name(path)

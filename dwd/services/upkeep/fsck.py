@@ -1,9 +1,11 @@
-"""fsck: walk everything, in both directions, while the volume is in use.
+"""Online consistency check of the metadata and shards, in both directions.
 
-Metadata is surveyed in a snapshot; every shard of every segment is read and verified; every shard
-file must have an owner. A segment that vanished meanwhile is no finding. What healing will mend by itself is a
-warning; that a segment has the strongest protection that fits, but not the one that is wanted, is information.
-What many segments have in common, a brick that is away or a mode that does not fit, is one finding for all of them.
+The metadata is checked in a snapshot, every shard of every segment is read and verified, and every shard file must be
+referenced. A segment deleted during the check is not reported.
+
+Damage that healing will repair is a warning. A segment with the strongest protection that fits, but less than wanted,
+is informational. A cause shared by many segments, such as an offline brick or a mode that does not fit, yields a single
+finding.
 """
 
 from collections.abc import Awaitable, Callable
@@ -31,29 +33,33 @@ from dwd.wire.admin import Progress
 from dwd.wire.reports import FINDINGS_MAX, Finding, FsckReport
 
 _SEGMENTS_AT_ONCE: Final = 2
-_STRAYS_MAX: Final = FINDINGS_MAX  # of one brick, looked at a second time; the report says that there may be more
-_NAMES_MAX: Final = 5  # segments named for all of which the same is said
+_STRAYS_MAX: Final = FINDINGS_MAX  # rechecked per brick; the report notes that there may be more
+_NAMES_MAX: Final = 5  # segments listed per grouped finding
 _BRING_BACK: Final = "bring its bricks back (`dwd brick ls`); if they are gone for good, restore it from a backup"
-_BACKUP: Final = "restore what it concerns from a backup; keep a copy of the data folder for an analysis"
-_FETCHED: Final = "they come when the region that has them is reached; if it is lost, write the file anew or remove it"
-_MENDS: Final = "healing computes it from the other shards: `dwd heal status`"
-_SCRUB: Final = "`dwd scrub start --wait` writes it anew; if it comes again, see to the disk"
-_NEEDS_BRICK: Final = "bring the brick back, or add or replace one: healing then completes it by itself"
-_NEEDS_BRICKS: Final = "add bricks: what is stored is then rewritten at the wanted protection by itself"
+_BACKUP: Final = "restore the affected files from a backup; keep a copy of the data directory for analysis"
+_FETCHED: Final = (
+    "the data arrives once the region that has it is reachable; if that region is lost, rewrite or remove the file"
+)
+_MENDS: Final = "healing rebuilds it from the other shards: `dwd heal status`"
+_SCRUB: Final = "`dwd scrub start --wait` rewrites it; if this recurs, check the disk"
+_NEEDS_BRICK: Final = (
+    "bring the brick back, or add or replace one: healing then rebuilds the missing shards automatically"
+)
+_NEEDS_BRICKS: Final = "add bricks: the stored data is then rewritten at the wanted protection automatically"
 _ShowProgress: TypeAlias = Callable[[Progress], None]
 _Severity: TypeAlias = Literal["info", "warning", "error"]
 
 
 @attrs.define
 class _Group:
-    """Segments of which the same is to be said."""
+    """Segments that share one finding."""
 
     count: int = 0
-    lost: int = 0  # of them: cannot be read
+    lost: int = 0  # how many of them are unreadable
     names: list[str] = attrs.Factory(list)
 
     def add(self, segment: SegmentId, *, lost: bool = False) -> None:
-        """One more."""
+        """Add a segment to the group."""
         self.count += 1
         self.lost += lost
         if len(self.names) < _NAMES_MAX:
@@ -61,13 +67,13 @@ class _Group:
 
     @property
     def named(self) -> str:
-        """The first of them, and how many more there are."""
+        """The first segment ids, followed by a count of the rest."""
         more = self.count - len(self.names)
         return ", ".join(self.names) + (f" and {more} more" if more else "")
 
 
 class Findings:
-    """The first ones, and how many there are of those that somebody must act on."""
+    """A bounded list of findings, with a total count of those that need action."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -78,7 +84,7 @@ class Findings:
         self._limits: list[str] = []
 
     def add(self, code: str, severity: _Severity, subject: str, detail: str, remedy: str) -> None:
-        """Note one; information does not count."""
+        """Record a finding. Informational ones do not count toward the total."""
         self.total += severity != "info"
         if len(self._single) < FINDINGS_MAX:
             found = Finding(code=code, severity=severity, subject=subject, detail=detail, remedy=remedy)
@@ -87,14 +93,14 @@ class Findings:
             self._omitted += 1
 
     def add_shards(self, segment: Segment, problems: list[tuple[ShardIndex, str]], *, lost: bool) -> None:
-        """Shards of a segment that are damaged, or not where a record names them."""
+        """Record a segment's damaged or missing shards."""
         code, remedy = ("lost-segment", _BRING_BACK) if lost else ("damaged-shard", _MENDS)
         for index, detail in problems:
             subject = f"shard {index} of segment {segment.id:016x}"
             self.add(code, "error" if lost else "warning", subject, detail, remedy)
 
     def add_width(self, segment: Segment, absent: list[ShardIndex], *, lost: bool) -> None:
-        """A segment that has fewer shards than it is to have, or another protection."""
+        """Record that a segment has unavailable shards or fallback protection."""
         for index in absent:
             self.total += 1
             self._away.setdefault(segment.bricks[index], _Group()).add(segment.id, lost=lost)
@@ -103,17 +109,17 @@ class Findings:
             self._fallbacks.setdefault(modes, _Group()).add(segment.id)
 
     def add_limit(self, limit: str) -> None:
-        """Say what was not looked at."""
+        """Record something that was not checked."""
         self._limits.append(limit)
 
     def rows(self) -> tuple[Finding, ...]:
-        """What stands for many comes first."""
+        """Return the findings, grouped ones first."""
         away = [_say_away(brick, group) for brick, group in sorted(self._away.items())]
         fallbacks = [_say_fallback(modes, group) for modes, group in sorted(self._fallbacks.items())]
         return (*away, *fallbacks, *self._single)
 
     def limits(self) -> str:
-        """What the rows leave out; empty: nothing."""
+        """Describe what the findings omit, or return an empty string."""
         cut = [f"{self._omitted} findings beyond the first {FINDINGS_MAX} are not listed"] if self._omitted else []
         return "; ".join(cut + self._limits)
 
@@ -121,13 +127,13 @@ class Findings:
 def _say_away(brick: BrickId, group: _Group) -> Finding:
     subject = "no brick" if brick == NO_BRICK else f"brick {brick}"
     shards = "1 shard" if group.count == 1 else f"{group.count} shards"
-    where = "never had a brick" if brick == NO_BRICK else "cannot be read: the brick is not here"
+    where = "could not be placed on any brick" if brick == NO_BRICK else "cannot be read: the brick is offline"
     lost = f"; {group.lost} of these segments have too few shards left" if group.lost else ""
     return Finding(
         code="lost-segment" if group.lost else "degraded-segment",
         severity="error" if group.lost else "warning",
         subject=subject,
-        detail=f"{shards} {where}{lost}; of segments {group.named}",
+        detail=f"{shards} {where}{lost}; in segments {group.named}",
         remedy=_BRING_BACK if group.lost else _NEEDS_BRICK,
         count=group.count,
     )
@@ -146,7 +152,7 @@ def _say_fallback(modes: tuple[str, str], group: _Group) -> Finding:
 
 @attrs.frozen(eq=False)
 class Fsck:
-    """Checks one volume."""
+    """The consistency checker of a volume."""
 
     _consensus: Consensus
     _metadata: Metadata
@@ -157,7 +163,7 @@ class Fsck:
     _find_rot: Callable[[], Awaitable[list[Rot]]]
 
     async def run(self, show: _ShowProgress, *, read_bytes: bool) -> FsckReport:
-        """Check everything; without read_bytes shards are looked for but not read."""
+        """Check the whole volume. Without `read_bytes`, shards are checked for presence but not read in full."""
         await self._garbage.swept.wait()
         await self._consensus.flush()
         findings = Findings()
@@ -169,7 +175,13 @@ class Fsck:
         for defect in surveyed.defects:
             findings.add(defect.code, "error", defect.subject, defect.detail, _BACKUP)
         for path, count in incomplete:
-            findings.add("missing-bytes", "error", path, f"{count} of its bytes never came to this region", _FETCHED)
+            findings.add(
+                "missing-bytes",
+                "error",
+                path,
+                f"{count} of its bytes have not been replicated to this region",
+                _FETCHED,
+            )
         shards, verified = await self.verify_segments(numbers, findings, show, read_bytes=read_bytes)
         await self.find_strays(findings)
         return FsckReport(
@@ -185,7 +197,10 @@ class Fsck:
         )
 
     def _survey(self, show: _ShowProgress) -> tuple[Survey, list[SegmentId], list[tuple[str, int]]]:
-        """In a worker thread, over a snapshot; with all segments, and the files of which so many bytes are missing."""
+        """Check a metadata snapshot in a worker thread.
+
+        Return the result, all segment ids, and the files with missing data and their missing byte counts.
+        """
 
         def progress(rows: int) -> None:
             trio.from_thread.run_sync(show, Progress(rows, 0, "rows", "metadata"))
@@ -200,7 +215,7 @@ class Fsck:
     async def verify_segments(
         self, numbers: list[SegmentId], findings: Findings, show: _ShowProgress, *, read_bytes: bool
     ) -> tuple[int, int]:
-        """Look for every shard; how many are sound, and how many bytes of segments they give when all were read."""
+        """Check every shard, and return the number of intact shards and the segment bytes fully verified."""
         waiting = iter(numbers)
         done = shards = verified = 0
 
@@ -211,7 +226,7 @@ class Fsck:
                 show(Progress(done, len(numbers), "segments", "shards"))
                 segment = self._metadata.state.find_segment(number)
                 if segment is None:
-                    continue  # it was freed since the survey
+                    continue  # freed since the metadata check
                 unreadable = await self._verify(segment, findings, read_bytes=read_bytes)
                 shards += segment.protection.width - unreadable
                 if read_bytes and unreadable <= segment.protection.m:
@@ -223,37 +238,43 @@ class Fsck:
         return shards, verified
 
     async def _verify(self, segment: Segment, findings: Findings, *, read_bytes: bool) -> int:
-        """How many shards of it cannot be read."""
+        """Check one segment and return the number of unreadable shards."""
         here = self._segments.bricks
         check = self._segments.verify if read_bytes else self._segments.missing_shards
         problems = await check(segment)
         lost = len(problems) > segment.protection.m and not await self._segments.is_readable(segment)
         now = self._metadata.state.find_segment(segment.id)
         if now is None or now.bricks != segment.bricks:
-            return 0  # it was freed, healed or moved while it was looked at
+            return 0  # freed, healed or moved during the check
         absent = [i for i, _ in problems if segment.bricks[i] == NO_BRICK or segment.bricks[i] not in here]
         findings.add_shards(segment, [one for one in problems if one[0] not in absent], lost=lost)
         findings.add_width(segment, absent, lost=lost)
         return len(problems)
 
     async def find_strays(self, findings: Findings) -> None:
-        """Every shard file must be the one that a record names there."""
+        """Report the shard files that no record places on their brick."""
         for brick in list(self._segments.bricks):
             try:
                 strays = await self._strays(brick)
             except BrickFault as fault:
-                findings.add("unreadable-brick", "error", f"brick {brick}", str(fault), "see to its disk")
+                findings.add("unreadable-brick", "error", f"brick {brick}", str(fault), "check its disk")
                 continue
             if len(strays) >= _STRAYS_MAX:
                 findings.add_limit(
-                    f"brick {brick} may have more than the {_STRAYS_MAX} stray shards that were looked at"
+                    f"brick {brick} may have more than the {_STRAYS_MAX} unreferenced shards that were checked"
                 )
             for stray in strays:
                 subject = f"shard {stray.index} of segment {stray.segment:016x} on brick {brick}"
-                findings.add("stray-shard", "warning", subject, "no record names it there", "the next sweep removes it")
+                findings.add(
+                    "stray-shard",
+                    "warning",
+                    subject,
+                    "no segment record references it on this brick",
+                    "the next sweep removes it",
+                )
 
     async def _strays(self, brick: BrickId) -> list[ShardFile]:
-        """One that was being removed when it was listed is not there any more: all are looked for a second time."""
+        """Return a brick's unreferenced shards, listing it twice to exclude those that were being removed."""
         first = await self._listed_strays(brick, None)
         return sorted(await self._listed_strays(brick, first)) if first else []
 
@@ -261,7 +282,7 @@ class Fsck:
         found: set[ShardFile] = set()
         here = self._segments.bricks.get(brick)
         if here is None:
-            raise BrickFault(f"brick {brick} went while it was looked through")
+            raise BrickFault(f"brick {brick} went offline while it was being listed")
         async for piece in shards_on(here):
             for file in (ShardFile(brick, *shard) for shard in piece):
                 wanted = file in among if among is not None else len(found) < _STRAYS_MAX

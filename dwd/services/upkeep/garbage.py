@@ -1,20 +1,23 @@
-"""Remove the shards of segments that nothing points into, and shards that no record names where they lie.
+"""Garbage collection of dead segments, and sweeping of unreferenced shards.
 
-Rules: a brick that is away or fails stops nothing: the segment is forgotten, and its shard there is an orphan once the
-brick is back. A shard is an orphan when no record names this brick for it, nobody writes its segment, and nobody
-moves its shards. What makes it one is durable before it goes. One of a segment without any record is only set aside.
-A dead segment that another region has yet to fetch stays, as long as all such take less room than is left.
+An offline or failing brick does not block collection: the segment's record is dropped, and its shard there is
+unreferenced when the brick returns. A shard is unreferenced if no record places it on its brick and its segment is
+neither being written nor moved. The change that made it unreferenced is durable before it is removed. A shard whose
+segment has no record at all is only quarantined. Dead segments that another region has yet to fetch are retained while
+their total size is below the free space.
 
-In a cluster nobody knows what others have in hand. So garbage is the leader's, and so are shards of a segment that
-has a record, for only a leader moves shards, and what an earlier one decided counts no more (lead.py); one that led
-before may still be at it, so they are looked at twice, and before each is removed this node makes sure that it leads.
-Shards of a segment without a record are swept by the node that opened its epoch; by the leader too, when that node was
-removed or has opened another epoch since: then nobody can name that segment any more.
+In a cluster, no node knows what the others have in flight, so the work is divided:
 
-A brick is swept when it comes, when this node begins to lead, some time after an operation on it failed, for it may
-have been performed all the same, or after shards that nobody will name could not be removed, and now and then. Shards
-that a leader forgets while their brick is away are its own to remove later: the node that opened their epoch need not
-have missed that brick.
+- The leader collects dead segments and sweeps shards of segments that have a record, because only the leader moves
+  shards and an earlier leader's decisions are void (see `dwd.services.consensus.lead`). A former leader may still be
+  working, so such shards are checked twice, and this node confirms its leadership before each removal.
+- Shards of a segment without a record are swept by the node that opened the segment's epoch. The leader also sweeps
+  them if that node was removed or has opened a newer epoch, since the segment can then never be committed.
+- Shards that were on an offline brick when the leader dropped their segment are removed later by that leader, because
+  the node that opened their epoch may not have seen the brick go offline.
+
+A brick is swept when it comes online, when this node becomes the leader, and periodically. It is also swept some time
+after a failed operation, which may have taken effect anyway, and after a failure to remove uncommitted shards.
 """
 
 import logging
@@ -42,21 +45,21 @@ from dwd.services.timing.leisure import Leisure
 from dwd.services.upkeep.claims import Claims
 
 _log = logging.getLogger("dwd")
-_BATCH: Final = 64  # segments forgotten by one command
-_PERIOD_S: Final = 0.25  # while something is deleted
-_IDLE_S: Final = 1.0  # while nothing is
-_KEPT_REST_S: Final = 0.0002  # for each segment that was kept for a region: twenty times what it took to look at it
-_SWEEP_S: Final = 3600.0  # a brick is swept at least as often
-_LOOK_S: Final = 1.0  # for bricks that came
-_GRACE_S: Final = 60.0  # a later sweep looks twice: none of our rules should be needed to save a shard
-_STRAYS_MAX: Final = 100_000  # remembered for the second look, or for a brick's return; more wait for the next sweep
-_LEFT_S: Final = 10.0  # from one try to remove what was left to the next
-_CHECKED_AT_ONCE: Final = 64  # rows looked at before others get their turn
+_BATCH: Final = 64  # segments dropped per command
+_PERIOD_S: Final = 0.25  # interval while segments are being deleted
+_IDLE_S: Final = 1.0  # interval when idle
+_KEPT_REST_S: Final = 0.0002  # pause per segment retained for a region: 20 times the cost of checking it
+_SWEEP_S: Final = 3600.0  # maximum interval between sweeps of a brick
+_LOOK_S: Final = 1.0  # poll interval for bricks that came online
+_GRACE_S: Final = 60.0  # delay before the second check, a safeguard in addition to the other rules
+_STRAYS_MAX: Final = 100_000  # remembered for a second check or a brick's return; the rest wait for the next sweep
+_LEFT_S: Final = 10.0  # interval between attempts to remove leftover shards
+_CHECKED_AT_ONCE: Final = 64  # rows checked between yields
 
 
 @attrs.frozen(order=True)
 class ShardFile:
-    """One shard where it lies."""
+    """A shard on a specific brick."""
 
     brick: BrickId
     segment: SegmentId
@@ -65,25 +68,25 @@ class ShardFile:
 
 @attrs.frozen
 class _Swept:
-    """How it was when a brick was swept last."""
+    """The conditions at a brick's last sweep."""
 
     at: float
     appearances: int
     leavings: int
-    leading: bool  # and all the time since
+    leading: bool  # this node has been the leader since then
 
 
 @attrs.frozen
 class _Doubtful:
-    """What a sweep of a brick found that others may have in hand."""
+    """Shards found by a sweep that another task or node may still be working on."""
 
-    due: float  # for the second look
+    due: float  # time of the second check
     strays: list[ShardFile]
 
 
 @attrs.define
 class _Kept:
-    """What one pass over the garbage has left for other regions, and what it could not."""
+    """The dead segments that one pass retained for other regions, and those it had to drop."""
 
     segments: int = 0
     bytes: int = 0
@@ -92,15 +95,15 @@ class _Kept:
 
 @attrs.frozen
 class GarbageStatus:
-    """What was done since the start."""
+    """Garbage collection totals since startup."""
 
     segments_removed: int
     strays_removed: int
-    shards_left: int  # of forgotten segments, on bricks that were away or failed: later sweeps take them
+    shards_left: int  # of dropped segments, on offline or failed bricks; later sweeps remove them
 
 
 class GarbageCollector:
-    """Two tasks: garbage is a table of the state and needs no plan; orphans are what a listing finds."""
+    """Two tasks: one collects the segments in the garbage table, the other sweeps bricks by listing them."""
 
     def __init__(
         self, metadata: Metadata, segments: Segments, space: SpaceKeeper, claims: Claims, part: Part = ALONE
@@ -113,15 +116,15 @@ class GarbageCollector:
         self._awaited = AwaitedSegments(metadata.state)
         self._swept: dict[BrickId, _Swept] = {}
         self._doubtful: dict[BrickId, _Doubtful] = {}
-        self._left: set[ShardFile] = set()  # of segments that this node has forgotten as the leader
+        self._left: set[ShardFile] = set()  # shards of segments that this node dropped as the leader
         self._left_due = 0.0
         self.segments_removed = 0
         self.strays_removed = 0
         self.shards_left = 0
-        self.swept = trio.Event()  # every brick that was here at the start, once
+        self.swept = trio.Event()  # set once every brick online at startup has been swept
 
     async def run(self) -> None:
-        """Collect for ever: on the leader."""
+        """Collect garbage until cancelled. Runs on the leader."""
         while True:
             before = self.segments_removed
             kept = await self.collect()
@@ -130,11 +133,11 @@ class GarbageCollector:
             await next_beat(_IDLE_S if self.segments_removed == before else _PERIOD_S)
 
     def status(self) -> GarbageStatus:
-        """An immutable snapshot."""
+        """Return the current totals."""
         return GarbageStatus(self.segments_removed, self.strays_removed, self.shards_left)
 
     async def collect(self) -> int:
-        """Remove all garbage that there is; says how many segments were kept for other regions."""
+        """Remove all dead segments, and return how many were retained for other regions."""
         if not self._metadata.state.has_garbage:
             return 0
         leisure, kept = Leisure(), _Kept()
@@ -149,17 +152,17 @@ class GarbageCollector:
                 await leisure.rest()
         if kept.given_up:
             _log.warning(
-                "for want of room, %d segments are removed that another region has not fetched: until it has caught "
-                "up, it cannot read these bytes; do not promote it before",
+                "free space is low: removed %d segments that another region has not fetched; that region cannot "
+                "read this data and must not be promoted until it has caught up",
                 kept.given_up,
             )
         return kept.segments
 
     def _keeps(self, segment: Segment, kept: _Kept) -> bool:
-        """A full volume must get room by removing files, also while a region is away."""
+        """Return whether to retain a segment for another region. Deleting files must still free a full volume."""
         if not self._awaited.is_awaited(segment):
             return False
-        # With fewer the room is not short, but away: as at a start before all disks are mounted.
+        # With fewer than k bricks online, space is only unavailable, as at startup before all disks are mounted.
         is_here = sum(brick in self._segments.bricks for brick in segment.bricks) >= segment.protection.k
         if is_here and kept.bytes + segment.length > self._space.room().available:
             kept.given_up += 1
@@ -168,7 +171,7 @@ class GarbageCollector:
         return True
 
     async def _collect(self, batch: list[Segment]) -> None:
-        # The command that made it garbage must outlive a power cut before its shards may go.
+        # The command that made the segments garbage must be durable before their shards are removed.
         await self._metadata.barrier()
         removed = [segment.id for segment in batch if await self._remove(segment)]
         if removed:
@@ -181,7 +184,7 @@ class GarbageCollector:
         return [records.SEGMENT.decode(raw) for _, raw in rows]
 
     async def _remove(self, segment: Segment) -> bool:
-        """False: somebody moves its shards just now."""
+        """Remove a segment's shards, or return False if they are being moved."""
         with self._claims.claim(segment.id) as ours:
             if not ours:
                 return False
@@ -193,7 +196,7 @@ class GarbageCollector:
         return True
 
     async def _try_to_remove(self, shard: ShardFile) -> bool:
-        """Whether it has gone: its brick may be away, or fail."""
+        """Remove a shard, and return False if its brick is offline or fails."""
         if self._segments.brick_set.find(shard.brick) is None:
             return False
         try:
@@ -203,12 +206,12 @@ class GarbageCollector:
         return True
 
     async def run_sweeps(self) -> None:
-        """Sweep for ever: on every node."""
+        """Sweep bricks until cancelled. Runs on every node."""
         while True:
             self._note_lead()
             for brick in list(self._segments.bricks):
                 if brick not in self._segments.bricks:
-                    continue  # it went while others were swept
+                    continue  # it went offline while others were being swept
                 first = self._is_new(brick)
                 if first or self._is_due(brick):
                     self._doubt(brick, await self.sweep(brick, at_once=first))
@@ -220,13 +223,13 @@ class GarbageCollector:
             await next_beat(_LOOK_S)
 
     def _note_lead(self) -> None:
-        """While another leads, it moves shards: what was seen before it is not all that there may be."""
+        """Invalidate earlier sweeps while another node is the leader, because it may move shards."""
         if not self._part.leads():
             self._left.clear()
             self._swept = {brick: attrs.evolve(swept, leading=False) for brick, swept in self._swept.items()}
 
     def _is_new(self, brick: BrickId) -> bool:
-        """Whether it came since it was swept last."""
+        """Return whether the brick has come online since its last sweep."""
         known = self._swept.get(brick)
         return known is None or known.appearances != self._segments.brick_set.appearances(brick)
 
@@ -245,11 +248,11 @@ class GarbageCollector:
         due = [brick for brick, found in self._doubtful.items() if found.due <= trio.current_time()]
         for brick in due:
             strays = self._doubtful.pop(brick).strays
-            if brick in self._segments.bricks:  # else it is swept when it comes back
+            if brick in self._segments.bricks:  # otherwise it is swept when it returns
                 self._doubt(brick, await self.remove_strays(strays))
 
     async def remove_left(self) -> None:
-        """Remove what was left when its segment was forgotten, where its brick is here now."""
+        """Remove the leftover shards of dropped segments from bricks that are online again."""
         present = self._segments.brick_set.records()
         self._left = {shard for shard in self._left if shard.brick in present}
         for shard in sorted(self._left):
@@ -257,15 +260,16 @@ class GarbageCollector:
                 self._left.discard(shard)
 
     async def sweep(self, brick: BrickId, *, at_once: bool) -> list[ShardFile]:
-        """Look through a brick; removes its orphans, or says which may be some, for remove_strays() after a grace.
+        """Sweep a brick, and return the shards to pass to `remove_strays` after the grace period.
 
-        `at_once`: nothing of ours can be on its way there. What a leader before us does there is not known.
+        With `at_once`, this node has no write in progress on the brick, so shards that no other node can be working on
+        are removed immediately. A former leader may still be writing there.
         """
         appearances, leavings = self._segments.brick_set.appearances(brick), self._segments.leavings(brick)
         self._swept[brick] = _Swept(trio.current_time(), appearances, leavings, leading=self._part.leads())
         found: list[ShardFile] = []
-        with suppress(BrickFault, KeyError):  # it went: it is swept when it comes back
-            if self._part.leads():  # it is the leader's healer that must hear of them
+        with suppress(BrickFault, KeyError):  # it went offline, and is swept when it returns
+            if self._part.leads():  # the leader's healer must learn of restored shards
                 await self._segments.aside.take_back(brick, self._metadata.state.find_segment)
             async with aclosing(shards_on(self._segments.bricks[brick])) as pieces:
                 async for piece in pieces:
@@ -288,12 +292,12 @@ class GarbageCollector:
         return strays
 
     def is_stray(self, shard: ShardFile) -> bool:
-        """Whether no record names this brick for it, and nobody has its segment in hand."""
+        """Return whether a shard is unreferenced and its segment is neither being written nor moved."""
         in_hand = shard.segment in self._segments.in_flight or shard.segment in self._claims
         return not in_hand and self._is_unnamed(shard)
 
     def _is_unnamed(self, shard: ShardFile) -> bool:
-        """Whether no record names this brick for it, and that is for us to see to."""
+        """Return whether no record places a shard on its brick, and this node is responsible for it."""
         segment = self._record_of(shard)
         if segment is None:
             return self._is_ours(shard)
@@ -301,7 +305,7 @@ class GarbageCollector:
         return not named and self._part.leads()
 
     def _is_certain(self, stray: ShardFile) -> bool:
-        """Whether no other node can have it in hand."""
+        """Return whether no other node can be working on the shard."""
         return self._part.is_alone() or self._record_of(stray) is None
 
     def _record_of(self, shard: ShardFile) -> Segment | None:
@@ -310,7 +314,7 @@ class GarbageCollector:
         return None if raw is None else records.SEGMENT.decode(raw)
 
     def _is_ours(self, shard: ShardFile) -> bool:
-        """Whether it is for us to sweep what no record names."""
+        """Return whether this node is responsible for a shard whose segment has no record."""
         if self._part.is_alone():
             return True
         state = self._metadata.state
@@ -321,24 +325,24 @@ class GarbageCollector:
         return self._part.leads() and (state.find_node(opener) is None or is_over(state, epoch))
 
     async def remove_strays(self, shards: Iterable[ShardFile]) -> list[ShardFile]:
-        """Remove those of them that are orphans now. Returns those to look at again: in hand, or it failed."""
+        """Remove the shards that are still unreferenced. Return those to retry because they are busy or failed."""
         doubtful = list(shards)
         if doubtful and not self._part.is_alone():
             try:
-                await self._metadata.refresh()  # a state that lags behind knows orphans that are none any more
+                await self._metadata.refresh()  # a stale state may miss new references
             except (Unreachable, Overloaded):
                 return doubtful
         return [shard for shard in doubtful if self._is_unnamed(shard) and not await self._remove_stray(shard)]
 
     async def _remove_stray(self, shard: ShardFile) -> bool:
-        """Whether it has gone: somebody may have it in hand, its brick may fail or not keep it, nobody may lead."""
+        """Remove or quarantine a shard; return False if it is busy, its brick fails or there is no leader."""
         try:
             if not self._is_certain(shard):
-                await self._metadata.refresh()  # many may have been removed since the last, and another may lead
+                await self._metadata.refresh()  # the leader may have changed during earlier removals
             if not self.is_stray(shard):
                 return False
             with self._claims.claim(shard.segment):
-                await self._metadata.barrier()  # who named another brick for it must outlive a power cut
+                await self._metadata.barrier()  # the command that moved the shard must be durable
                 if self._record_of(shard) is not None:
                     await self._segments.remove_shard(shard.segment, shard.index, shard.brick)
                 elif not await self._segments.aside.put(shard.segment, shard.index, shard.brick):

@@ -1,9 +1,11 @@
-"""Bring every segment back to the protection that it is meant to have, the worst protected first.
+"""Healing: restoring every segment to its intended protection, least redundant first.
 
-Rules: damage that a read or the scrub met is mended at once (mending.py). Everything else is found by walking the
-segments: first to count what is wrong, then once for each degree of urgency, so that memory does not grow with what is
-to be done, and a brick that is lost meanwhile changes the order. What has no brick to go to waits for one, unless a
-narrower mode helps (narrowing.py). A segment that cannot be read stops nothing; it is tried again, slowly.
+Damage found by a read or the scrub is repaired immediately (see `dwd.services.upkeep.mending`). Everything else is
+found by scanning the segments: once to count the problems, then once per urgency level. Memory use therefore does not
+grow with the backlog, and a further brick failure changes the order.
+
+A shard without a target brick waits for one, unless a narrower mode helps (see `dwd.services.upkeep.narrowing`). An
+unreadable segment blocks nothing and is retried at long intervals.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -35,23 +37,23 @@ from dwd.services.upkeep.narrowing import Narrowing
 from dwd.services.upkeep.rehousing import Rehousing
 from dwd.services.upkeep.repacker import Repacker
 
-GRACE_S: Final = 600.0  # a brick that is merely away is expected back for so long
-_CHUNK: Final = 64  # segments looked at before others get their turn
-_AT_ONCE: Final = 4  # batches of segments rebuilt at a time
-_PERIOD_S: Final = 600.0  # between two rounds when nothing is known to be wrong
-_RETRY_S: Final = 10.0  # when something failed or waits
-_LOOK_S: Final = 15.0  # for writes that went on without a brick
-_CENSUS_S: Final = 540.0  # then a brick that is here all the time is listed again: seconds for a million shards
-_SETTLE_S: Final = 0.5  # changes of bricks come in company
-_UNREADABLE_MAX: Final = 10_000  # remembered, so that a round does not try them again
+GRACE_S: Final = 600.0  # how long an offline brick is expected to return
+_CHUNK: Final = 64  # segments examined between yields
+_AT_ONCE: Final = 4  # batches rebuilt concurrently
+_PERIOD_S: Final = 600.0  # interval between rounds when no problem is known
+_RETRY_S: Final = 10.0  # interval when a repair failed or is waiting
+_LOOK_S: Final = 15.0  # poll interval for writes that were stored with missing shards
+_CENSUS_S: Final = 540.0  # interval for relisting an online brick, which takes seconds per million shards
+_SETTLE_S: Final = 0.5  # brick changes tend to come in bursts
+_UNREADABLE_MAX: Final = 10_000  # unreadable segments remembered so that rounds skip them
 _UNREADABLE_S: Final = 600.0
-_AIM: Final = 0.8  # of a deadline: what is begun by then has the rest to end in
-_LATE_S: Final = 0.1  # behind that, all that is left is to be done in so long: as fast as it can
-_EXAMPLES: Final = 10  # of them, for people
+_AIM: Final = 0.8  # fraction of the deadline by which all repairs should have started
+_LATE_S: Final = 0.1  # time allowed for the remaining work once late; in effect, full speed
+_EXAMPLES: Final = 10  # unreadable segments listed in the status
 
 
 class Healer:
-    """Two tasks: damage at once, and rounds over all segments."""
+    """Two tasks: immediate repair of reported damage, and healing rounds over all segments."""
 
     def __init__(
         self,
@@ -69,7 +71,7 @@ class Healer:
         self._repacker = repacker
         self._pacer = rehousing.pacer
         self._diagnostician = Diagnostician(self._bricks, grace_s)
-        self._censused: dict[BrickId, tuple[int, float]] = {}  # which appearance, and when
+        self._censused: dict[BrickId, tuple[int, float]] = {}  # appearance count and time of the last inventory
         self._unreadable: dict[SegmentId, float] = {}
         self._latest_appearance = 0
         self._tally = Tally()
@@ -78,32 +80,32 @@ class Healer:
         self._resynced = 0
         self._rounds = 0
         self._woken = False
-        self._judged: trio.Event | None = None  # set once the bricks are others than those of the last round
+        self._judged: trio.Event | None = None  # set once the bricks have changed since the last round
         self.mender = Mender(metadata, segments, rehousing)
         self.damaged = self.mender.damaged  # for Segments.on_damage
 
     async def run(self) -> None:
-        """Mend and heal for ever."""
+        """Repair and heal until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.mender.run)
             while True:
                 changed, failures = self._bricks.changed, self._failures()
                 await self.heal()
-                if not self._tally.done:  # else look again: what was written or removed meanwhile is not counted right
+                if not self._tally.done:  # otherwise rescan: concurrent writes and deletions skew the counts
                     await self._rest(changed, failures)
                 await trio.sleep(_SETTLE_S)
 
     def _failures(self) -> tuple[int, int]:
-        """Changes when a write went on without a brick: here, or on any node, of which only the log tells."""
+        """Return counters that change when a write was stored with missing shards, here or on any node."""
         return self._segments.counters.shards_failed, self._metadata.state.weak_segments
 
     def _has_news(self, before: tuple[int, int]) -> bool:
-        """While the bricks are too few all that is written is weak, and another round would find nothing to do."""
+        """Return whether a new round is useful. With too few bricks, every write is weak and cannot be healed."""
         here, anywhere = self._failures()
         return self._woken or here != before[0] or (anywhere != before[1] and not self._tally.too_few_bricks)
 
     async def _rest(self, changed: trio.Event, failures: tuple[int, int]) -> None:
-        """Until the next round: bricks changed, shards were left out, a grace is over, or it is time."""
+        """Wait until bricks change, a write loses shards, a grace period ends or the interval elapses."""
         seconds = _RETRY_S if self._tally.is_unfinished else _PERIOD_S
         end = trio.current_time() + min(seconds, max(0.0, self._diagnostician.next_grace_s()))
         while trio.current_time() < end and not self._has_news(failures):
@@ -112,17 +114,17 @@ class Healer:
                 return
 
     def wake(self) -> None:
-        """An operator changed something: look again soon."""
+        """Request a new round soon, after an admin change."""
         self._woken = True
 
     async def heal(self) -> None:
-        """One round. It ends early when the bricks change: then another order may be right."""
+        """Run one healing round. It ends early if the bricks change, because priorities may then differ."""
         changed = self._bricks.changed
         self._active, self._woken = True, False
         try:
             await self._take_censuses()
             self._tally = tally = await self._count()
-            self._judged = changed  # not before: until here status knows the bricks as they were
+            self._judged = changed  # only now do the counts reflect the current bricks
             self._rounds += 1
             for urgency in sorted(tally.by_urgency):
                 await self._walk(urgency, changed)
@@ -133,15 +135,15 @@ class Healer:
             self._pacer.least_bytes_per_s = 0.0
 
     async def _take_censuses(self) -> None:
-        """Of bricks that came, or came back: the difference to the records is all that is to be done for them.
+        """Inventory the new and returned bricks, which need only their difference from the records rebuilt.
 
-        Of the others now and then: files may vanish, or a disk be exchanged for an older copy of it, under a
-        superblock that stays right.
+        Other bricks are listed periodically, because files can vanish, or a disk be swapped for an older copy, while
+        the superblock stays valid.
         """
         self._forget_unreadable_if_a_brick_came()
         for number, brick in list(self._segments.bricks.items()):
             if number not in self._segments.bricks:
-                continue  # it went while others were listed
+                continue  # it went offline while others were being listed
             appearances = self._bricks.appearances(number)
             known, taken = self._censused.get(number, (None, 0.0))
             if known == appearances and trio.current_time() - taken < _CENSUS_S:
@@ -150,13 +152,13 @@ class Healer:
             try:
                 await census.take(brick)
             except BrickFault:
-                continue  # it changes, and another round follows
+                continue  # its condition will change and trigger another round
             self._resynced += len(census) if known not in {None, appearances} else 0
             self._diagnostician.censuses[number] = census
             self._censused[number] = appearances, trio.current_time()
 
     def _forget_unreadable_if_a_brick_came(self) -> None:
-        """It may have what they lacked. What else is wrong with them only a census of all bricks finds again."""
+        """Retry unreadable segments when a brick comes online. Relist all bricks to find their other defects."""
         latest = max(map(self._bricks.appearances, self._segments.bricks), default=0)
         if latest > self._latest_appearance and self._unreadable:
             self._unreadable.clear()
@@ -164,7 +166,7 @@ class Healer:
         self._latest_appearance = max(latest, self._latest_appearance)
 
     def _chunks(self) -> Iterator[list[Segment]]:
-        """All segments that there are now; those that are written meanwhile are not met."""
+        """Yield the existing segments in chunks, excluding those written during the scan."""
         end = self._metadata.state.segments_end()
         found = self._metadata.state.segments(b"S")
         while chunk := list(islice(found, _CHUNK)):
@@ -190,7 +192,7 @@ class Healer:
         return tally
 
     async def _walk(self, urgency: int, changed: trio.Event) -> None:
-        """Do what is as urgent as this, or more. The next repairs are planned while the disks are at the last."""
+        """Heal everything at least this urgent, planning the next repairs while the previous ones run."""
         planned, taken = trio.open_memory_channel[Sequence[Repair]](0)
 
         async def work() -> None:
@@ -226,14 +228,14 @@ class Healer:
         return tried is None or trio.current_time() - tried >= _UNREADABLE_S
 
     def _pace(self) -> None:
-        """Say what the deadline demands: before each batch, for a scrub or a drain takes a part of the rate."""
+        """Set the minimum rate for the deadline. Called per batch, because scrub and drain share the rate."""
         since, deadline_s = self._tally.degraded_since, self._pacer.budget.deadline_s
         if deadline_s is not None and since is not None:
             left = max(_LATE_S, since + _AIM * deadline_s - trio.current_time())
             self._pacer.least_bytes_per_s = self._tally.bytes_to_move / left
 
     async def _plan(self, diagnoses: list[Diagnosis]) -> tuple[list[Repair], list[Diagnosis]]:
-        """Find a place for shards that are bad; and the segments of which none has got one."""
+        """Plan repairs for bad shards. Also return the segments for which no target was found."""
         wanting: list[Diagnosis] = []
         damaged: list[Damaged] = []
         copies: list[Repair] = []
@@ -258,7 +260,7 @@ class Healer:
         return repairs, [one for one in wanting if one.segment.id not in helped]
 
     def _copies(self, diagnosis: Diagnosis) -> list[Repair]:
-        """Of shards on ejected bricks that cannot be computed, for none is to spare: as a drain would move them."""
+        """Plan drain-style copies of shards on ejected bricks, for a segment with no redundancy to spare."""
         segment = diagnosis.segment
         ejected = {segment.bricks[index] for index in diagnosis.leaving}
         moves = plan_drain([segment], ejected, candidates(self._bricks, within_reserve=True), 1).moves
@@ -266,7 +268,7 @@ class Healer:
         return [Repair(segment, tuple((i, to) for i, _, to in move.shards), diagnosis.margin) for move in moves]
 
     async def _confirm(self, diagnosis: Diagnosis) -> Diagnosis:
-        """Look at what is only suspected. The mender is not told: it would do the same once more, and out of order."""
+        """Verify suspect shards without reporting them, which would repair them twice and out of order."""
         segment = diagnosis.segment
         missing = [i for i in sorted(diagnosis.suspects) if not await self._segments.is_sound(segment, i)]
         self._diagnostician.found(segment.id, [(i, segment.bricks[i]) for i in diagnosis.suspects.difference(missing)])
@@ -285,7 +287,7 @@ class Healer:
             elif outcome:
                 self._tally.note_done(repair)
                 self._diagnostician.found(repair.segment.id, repair.mend)
-            else:  # somebody else had it in hand, or has changed it: it is not whole until the next round says so
+            else:  # locked or changed concurrently; the next round checks whether it is complete
                 self._tally.done += 1
 
     def _note_failure(self, failure: NoSpace | BrickFault) -> None:
@@ -299,7 +301,7 @@ class Healer:
         self._unreadable[segment] = trio.current_time()
 
     async def _strengthen(self, diagnoses: list[Diagnosis]) -> None:
-        """Write anew what is at a fallback and need not be any more."""
+        """Rewrite the segments at fallback protection for which a stronger mode now fits."""
         cap = self._bricks.in_service.cap
         at_fallback = (Damaged(replace(d.segment, wanted=cap(d.segment.meant)), frozenset()) for d in diagnoses)
         plan = plan_repairs(at_fallback, candidates(self._bricks, within_reserve=False), len(diagnoses))
@@ -308,7 +310,7 @@ class Healer:
             await self._reencode(reencoding.segment.id)
 
     async def _narrow(self, homeless: list[Diagnosis], changed: trio.Event) -> None:
-        """Write anew, at the strongest mode that fits, what would wait for a brick that nobody expects."""
+        """Rewrite, at the strongest mode that fits, segments that would wait for a brick that is not expected."""
         narrowing = Narrowing(self._bricks)
         for diagnosis in homeless:
             if not changed.is_set() and narrowing.helps(diagnosis, self._metadata.state.volume.stored_bytes):
@@ -318,7 +320,7 @@ class Healer:
                     self._tally.note_narrowed(diagnosis)
 
     async def _reencode(self, number: SegmentId) -> None:
-        """A segment of many pieces goes in several."""
+        """Rewrite a segment, in several steps if it has many extents."""
         try:
             while (segment := self._metadata.state.find_segment(number)) is not None:
                 plan = plan_upgrade(self._metadata.state, segment)
@@ -332,12 +334,12 @@ class Healer:
             self._note_failure(failure)
 
     def bad_shards(self) -> BadShards:
-        """On bricks that are here: damaged and not mended yet, or still to be rebuilt there."""
+        """Return a lookup of the shards on online bricks that await repair or rebuild."""
         damaged = self.mender.waiting()
         return lambda segment: self._diagnostician.suspects(segment).union(damaged.get(segment.id, ()))
 
     def status(self) -> HealingStatus:
-        """An immutable snapshot."""
+        """Return the current healing status."""
         tally, done = self._tally, self._rehousing.status()
         mending = self.mender.status()
         is_outdated = self._rounds == 0 or self._judged is None or self._judged.is_set()

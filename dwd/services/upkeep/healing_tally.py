@@ -1,4 +1,4 @@
-"""What a round of healing counted, and what is done of it."""
+"""Counters and status of a healing round."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -16,42 +16,42 @@ from dwd.services.upkeep.mending import MendingStatus
 
 @attrs.frozen
 class HealingStatus:
-    """The round under way, or the last one, and what was done since the start."""
+    """The status of the current or last healing round, and totals since startup."""
 
-    state: Literal["whole", "healing", "waiting"]  # waiting: for a brick, for room, or for one that is expected back
-    surveyed: bool  # a round has counted; until then nothing is known
+    state: Literal["whole", "healing", "waiting"]  # waiting: for a new brick, free space or an offline brick
+    surveyed: bool  # a round has counted the segments; until then nothing is known
     segments: int
     waiting_segments: int  # degraded, or with shards on an ejected brick
-    by_margin: Mapping[int, int]  # degraded segments, by the shards that may still be lost; -1: it cannot be read
+    by_margin: Mapping[int, int]  # degraded segments by remaining redundancy; -1 means unreadable
     lost: int  # segments that cannot be read
-    fallback: int  # segments at a weaker mode than is wanted
-    away: int  # segments that wait for a brick to come back before anything is built anew
-    no_brick: int  # shards for which there is no brick
-    failed: int  # attempts of this round that a brick or its room did not allow
+    fallback: int  # segments with weaker protection than wanted
+    away: int  # segments waiting for an offline brick before anything is rebuilt
+    no_brick: int  # shards without a target brick
+    failed: int  # attempts in this round that failed on a brick fault or lack of space
     bytes_left: int  # to be written
-    bytes_per_s: float  # written, by this round
+    bytes_per_s: float  # write rate of this round
     shards_rebuilt: int
     bytes_rebuilt: int
-    resynced: int  # shards that were found again on bricks that came back
-    upgraded: int  # segments written anew at a mode that is safer, or nearer to what is wanted
+    resynced: int  # shards found on bricks that came back online
+    upgraded: int  # segments rewritten in a safer mode, or one closer to the wanted mode
     mending: MendingStatus
-    unreadable: tuple[SegmentId, ...]  # some of them
-    problem: str  # what failed last
+    unreadable: tuple[SegmentId, ...]  # a sample of the unreadable segments
+    problem: str  # the most recent failure
 
     @property
     def zero_margin(self) -> int:
-        """Segments that the next loss may take."""
+        """The number of segments with no redundancy left."""
         return self.by_margin.get(0, 0)
 
     @property
     def eta_s(self) -> float | None:
-        """Until nothing is left, at this speed; None: not known."""
+        """The estimated seconds remaining at the current rate, or None if unknown."""
         return self.bytes_left / self.bytes_per_s if self.bytes_per_s else None
 
 
 @attrs.define
 class Tally:
-    """Counted at the start of a round; what is left falls as it goes."""
+    """The counts taken at the start of a round, reduced as repairs complete."""
 
     started: float = 0.0
     segments: int = 0
@@ -60,21 +60,21 @@ class Tally:
     by_urgency: Counter[int] = attrs.Factory(Counter)
     lost: int = 0
     at_fallback: int = 0
-    too_few_bricks: int = 0  # of those, for which nothing stronger fits: the others were changed or removed meanwhile
+    too_few_bricks: int = 0  # fallback segments for which nothing stronger fits; the rest changed or were deleted
     leaving: int = 0
     away: int = 0
     no_brick: int = 0
     failed: int = 0
-    absent: int = 0  # shards that bricks lacked: only the censuses know of them, so those stay for another round
+    absent: int = 0  # missing shards known only from inventories, which must be kept for another round
     problem: str = ""
     bytes_left: int = 0
     bytes_to_move: int = 0  # read and written
     bytes_done: int = 0
-    done: int = 0  # repairs, and segments written anew
+    done: int = 0  # repairs and rewritten segments
     degraded_since: float | None = None
 
     def add(self, diagnosis: Diagnosis) -> None:
-        """Count one in."""
+        """Count one diagnosed segment."""
         segment = diagnosis.segment
         if diagnosis.is_degraded:
             self.degraded += 1
@@ -91,12 +91,12 @@ class Tally:
             self.bytes_to_move += (segment.protection.k + len(diagnosis.bad)) * shard_bytes(segment)
 
     def note_done(self, repair: Repair) -> None:
-        """A repair is done."""
+        """Record a completed repair."""
         self._count_out(repair.segment, len(repair.mend), repair.margin)
         self.done += 1
 
     def note_narrowed(self, diagnosis: Diagnosis) -> None:
-        """A segment whose shards had no brick was written anew instead."""
+        """Record that a segment with no target bricks was rewritten in a narrower mode."""
         self._count_out(diagnosis.segment, len(diagnosis.bad), diagnosis.margin)
         self.no_brick = max(0, self.no_brick - len(diagnosis.bad or diagnosis.leaving))
 
@@ -110,9 +110,9 @@ class Tally:
 
     @property
     def is_unfinished(self) -> bool:
-        """Whether another attempt is to follow soon."""
+        """Whether another round should follow soon."""
         return bool(self.no_brick or self.failed or self.degraded or self.at_fallback > self.too_few_bricks)
 
     def bytes_per_s(self, now: float) -> float:
-        """Written by this round."""
+        """Return the write rate of this round."""
         return self.bytes_done / max(now - self.started, 0.001)

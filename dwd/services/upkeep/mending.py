@@ -1,7 +1,7 @@
-"""Mend shards that a read or the scrub found damaged, at once.
+"""Immediate repair of the shards that a read or the scrub found damaged.
 
-Rules: what is said to be damaged is looked at first: it may have been mended, moved or freed since. The set is bounded;
-what finds no room in it is met again by the next read or scrub. What cannot be mended is tried again, slowly.
+A reported shard is verified first, because it may have been repaired, moved or freed since. The queue is bounded; the
+next read or scrub finds dropped damage again. Failed repairs are retried at long intervals.
 """
 
 from collections import ChainMap
@@ -22,26 +22,26 @@ from dwd.services.segments.rebuild_batch import Rebuild
 from dwd.services.segments.segments import Segments
 from dwd.services.upkeep.rehousing import Rehousing
 
-_SEGMENTS_MAX: Final = 4096  # waiting; more are dropped, and found again
+_SEGMENTS_MAX: Final = 4096  # queued segments; further reports are dropped and found again later
 _AT_ONCE: Final = 2
-_RETRY_S: Final = 30.0  # what a brick refuses, or there is no brick for, will hardly be better sooner
-_AGAIN_S: Final = 0.5  # somebody else has the segment in hand, or has changed it
+_RETRY_S: Final = 30.0  # retry delay after a brick failure or when there is no target brick
+_AGAIN_S: Final = 0.5  # retry delay when the segment was locked or changed concurrently
 
 
 @attrs.frozen
 class MendingStatus:
-    """What was reported since the start, and what came of it."""
+    """The state of the repair queue, and totals since startup."""
 
     waiting: int  # segments
-    stuck: int  # segments that could not be mended, and are tried again
+    stuck: int  # segments whose repair failed and will be retried
     mended: int  # shards
-    failed: int  # attempts: they are repeated
+    failed: int  # failed attempts, which are retried
     dropped: int
-    problem: str  # why what is stuck could not be mended
+    problem: str  # why the stuck segments could not be repaired
 
 
 class Mender:
-    """Takes reports from anybody on the loop; mends in tasks of its own."""
+    """A queue that accepts damage reports from any task and repairs the shards in its own tasks."""
 
     def __init__(self, metadata: Metadata, segments: Segments, rehousing: Rehousing) -> None:
         self._metadata = metadata
@@ -49,13 +49,13 @@ class Mender:
         self._rehousing = rehousing
         self._waiting: dict[SegmentId, set[ShardIndex]] = {}
         self._in_hand: dict[SegmentId, set[ShardIndex]] = {}
-        self._later: dict[SegmentId, set[ShardIndex]] = {}  # failed, and waiting to be tried again
+        self._later: dict[SegmentId, set[ShardIndex]] = {}  # failed, awaiting a retry
         self._reported = trio.Event()
         self._mended = self._failed = self._dropped = 0
         self._problem = ""
 
     def damaged(self, segment: SegmentId, index: ShardIndex) -> None:
-        """A shard could not be read from a brick that is here. Never blocks; may be told often of one shard."""
+        """Report an unreadable shard on an online brick. Never blocks, and duplicates are harmless."""
         if index in self._in_hand.get(segment, ()) or index in self._later.get(segment, ()):
             return
         if segment not in self._waiting and len(self._waiting) >= _SEGMENTS_MAX:
@@ -65,7 +65,7 @@ class Mender:
         self._reported.set()
 
     async def run(self) -> None:
-        """Mend for ever."""
+        """Repair reported shards until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 await self._reported.wait()
@@ -81,20 +81,21 @@ class Mender:
                 self.damaged(segment, index)
 
     async def mend_all(self) -> dict[SegmentId, float]:
-        """Everything that was reported; the segments that could not be mended, and when to try again, in seconds."""
+        """Repair all reported shards, and return the retry delay in seconds for each segment that failed."""
         failed: dict[SegmentId, float] = {}
 
         async def work() -> None:
             while self._waiting:
                 segment = next((one for one in self._waiting if one not in self._in_hand), None)
                 if segment is None:
-                    return  # what is reported of those in hand is done by whoever has them
+                    return  # the worker that holds a segment also handles its new reports
                 indices = self._waiting.pop(segment)
                 self._in_hand[segment] = indices
                 try:
                     pause = await self._mend(segment, indices)
                     if pause:
-                        # At once: an attempt reports the other bad shards of its segment, which would go round.
+                        # Defer immediately: an attempt reports the segment's other bad shards, which would cause a
+                        # loop.
                         self._later.setdefault(segment, set()).update(indices)
                         failed[segment] = pause
                 finally:
@@ -106,12 +107,12 @@ class Mender:
         return failed
 
     async def _mend(self, number: SegmentId, indices: set[ShardIndex]) -> float:
-        """Seconds until it is to be tried again; 0: it need not be."""
+        """Verify and repair a segment's reported shards. Return the retry delay in seconds, or 0."""
         segment = self._metadata.state.find_segment(number)
         bad = frozenset() if segment is None else await self._confirmed(segment, indices)
         if segment is None or not bad:
             return 0.0
-        while len(bad) > segment.protection.m:  # at different places, perhaps: then one can be made of the others
+        while len(bad) > segment.protection.m:  # damage at different offsets may be repairable shard by shard
             pauses = {index: await self._repair(segment, frozenset({index})) for index in sorted(bad)}
             if all(pauses.values()):
                 return min(pauses.values())
@@ -119,21 +120,21 @@ class Mender:
         return await self._repair(segment, bad) if bad else 0.0
 
     async def _repair(self, segment: Segment, bad: frozenset[ShardIndex]) -> float:
-        """Seconds until it is to be tried again; 0: it is done."""
+        """Plan and perform a repair. Return the retry delay in seconds, or 0 on success."""
         bricks = candidates(self._segments.brick_set, within_reserve=True)
         plan = plan_repairs([Damaged(segment, bad)], bricks, 1)
         pauses = [_RETRY_S if plan.lost or plan.waiting else 0.0]
         for repair in plan.repairs:
             mend = dict(repair.mend)
             pause = await self._perform(segment, mend)
-            if pause == _RETRY_S and len(mend) > 1:  # what one brick refuses, others may take
+            if pause == _RETRY_S and len(mend) > 1:  # retry singly: only one brick may be failing
                 pauses += [await self._perform(segment, {index: brick}) for index, brick in mend.items()]
             else:
                 pauses.append(pause)
         return max(pauses)
 
     async def _perform(self, segment: Segment, mend: Mapping[ShardIndex, BrickId]) -> float:
-        """Seconds until it is to be tried again; 0: it is done."""
+        """Rebuild shards onto their targets. Return the retry delay in seconds, or 0 on success."""
         try:
             if not await self._rehousing.perform(Rebuild(segment, mend)):
                 return _AGAIN_S
@@ -145,7 +146,7 @@ class Mender:
         return 0.0
 
     async def _confirmed(self, segment: Segment, indices: set[ShardIndex]) -> frozenset[ShardIndex]:
-        """Those that are damaged now, on bricks that are here: the others are the healer's."""
+        """Return the shards that are still damaged, on online bricks. The healer handles offline bricks."""
         here = self._segments.bricks
         found = [
             index
@@ -155,11 +156,11 @@ class Mender:
         return frozenset(index for index in found if segment.bricks[index] in here)
 
     def waiting(self) -> Mapping[SegmentId, Collection[ShardIndex]]:
-        """What was reported and is not mended yet."""
+        """Return the shards that were reported and are not repaired yet."""
         return MappingProxyType(dict(ChainMap(self._waiting, self._in_hand, self._later)))
 
     def status(self) -> MendingStatus:
-        """An immutable snapshot."""
+        """Return the current repair status."""
         return MendingStatus(
             waiting=len(ChainMap(self._waiting, self._in_hand)),
             stuck=len(self._later),

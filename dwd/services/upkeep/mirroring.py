@@ -1,7 +1,7 @@
-"""Keep the metadata mirrored on as many bricks as it should be: look every now and then, and take the steps.
+"""Periodic maintenance of the required number of metadata mirrors on bricks.
 
-One step at a time, and no more than one snapshot is written at a time: mirrors must not slow down what they mirror.
-Mirrors and superblocks are verified between two turns, when no step changes their files.
+Steps run one at a time and at most one snapshot is written at once, so that mirrors do not slow down the metadata.
+Mirrors and superblocks are verified between rounds, when no step is changing their files.
 """
 
 import logging
@@ -18,8 +18,8 @@ from dwd.services.timing.beats import next_beat
 from dwd.services.timing.leisure import Leisure
 
 _PERIOD_S: Final = 2.0
-_POLICIES_S: Final = 600.0  # a policy that is set is heeded at once; that one has gone can wait
-_CHUNK: Final = 256  # policies read before others get their turn
+_POLICIES_S: Final = 600.0  # a new policy takes effect at once; a removed one is noticed within this time
+_CHUNK: Final = 256  # policies read between yields
 
 _log = logging.getLogger(__name__)
 
@@ -32,13 +32,13 @@ class Mirroring:
         self._state = state
         self._mirrors = mirrors
         self._busy = trio.Lock()
-        self._turned = trio.Event()  # replaced after each turn
+        self._turned = trio.Event()  # set and replaced after each round
         self._scrubbed = self._last_scrub()
         self._losses = 0
-        self._policies_read = (0, float("-inf"))  # how many had been set by then, and when
+        self._policies_read = (0, float("-inf"))  # count of policy changes at the last read, and its time
 
     async def run(self) -> None:
-        """Never returns."""
+        """Maintain the mirrors until cancelled."""
         while True:
             await self._follow_scrub()
             async with self._busy:
@@ -48,7 +48,7 @@ class Mirroring:
             await next_beat(_PERIOD_S)
 
     async def verify(self, *, mend: bool = False) -> list[Rot]:
-        """Read the mirrors and superblocks of this node; what is damaged."""
+        """Verify this node's mirrors and superblocks, and return the damage found."""
         async with self._busy:
             found = await trio.to_thread.run_sync(partial(self._mirrors.verify, mend=mend))
         for rot in found:
@@ -56,14 +56,17 @@ class Mirroring:
         return found
 
     async def scrub(self) -> int:
-        """Verify and mend; how much was damaged. The steps stay with run(): a scrub may be cancelled at any time."""
+        """Verify and repair, and return the number of damaged items.
+
+        The mirror steps are left to `run`, because a scrub may be cancelled at any time.
+        """
         found = await self.verify(mend=True)
         if found:
             await self._turned.wait()
         return len(found)
 
     async def _follow_scrub(self) -> None:
-        """The scrub runs where the group is led: every other node sees to its own bricks when a pass has ended."""
+        """Verify this node's bricks when a scrub pass ends, unless it is the leader, where the scrub runs."""
         finished = self._last_scrub()
         if finished not in {0, self._scrubbed}:
             self._scrubbed = finished
@@ -75,23 +78,23 @@ class Mirroring:
         return 0 if record is None else record.finished
 
     async def turn(self) -> None:
-        """Look once, and do what is due."""
+        """Run one round: check the mirrors and perform the steps that are due."""
         await self._read_policies()
         plan = await trio.to_thread.run_sync(self._mirrors.survey, self._losses)
         for brick in plan.leave:
             self._mirrors.leave(brick)
-        for brick in plan.join if self._consensus.alone else ():  # a node of several has the others for that
+        for brick in plan.join if self._consensus.alone else ():  # in a cluster the other nodes are the copies
             await self._join(brick)
         for brick in plan.renew:
             await self._renew(brick)
 
     async def _read_policies(self) -> None:
-        """Not at each turn: a range makes the state store sort all that is pending."""
+        """Reread the policies if needed; not every round, since a range scan makes the store sort pending rows."""
         known, at = self._policies_read
         if known == self._state.policies_set and trio.current_time() - at < _POLICIES_S:
             return
         self._policies_read = self._state.policies_set, trio.current_time()
-        leaving = (one.previous for one in self._state.conversions())  # bytes have it until they are converted
+        leaving = (one.previous for one in self._state.conversions())  # applies until the data is converted
         losses, leisure = max((one.m for one in leaving if one is not None), default=0), Leisure()
         for seen, (_, policy) in enumerate(self._state.policies(), 1):
             losses = max(losses, 0 if policy.protection is None else policy.protection.m)
@@ -101,7 +104,7 @@ class Mirroring:
 
     async def _join(self, brick: BrickId) -> None:
         if not self._consensus.is_even:
-            return  # other nodes are in the midst of something: the next look will find a better moment
+            return  # replication is in progress; try again in the next round
         self._mirrors.begin_joining(brick, self._consensus.cut())
         if not await trio.to_thread.run_sync(self._mirrors.fill, brick):
             return

@@ -1,10 +1,12 @@
-"""Move sound shards: off bricks that are drained, and from bricks above their fair share to those below it.
+"""Draining and rebalancing: moving intact shards off draining bricks and off bricks above their share.
 
-Rules: a walk over the segments, some at a time, each planned over what the bricks hold by then; so memory does not grow
-with what is to be moved, and a standing or weight that changes is heeded at the next step. Nothing is remembered over
-a restart: the records say what is still to be done. Shards of bricks that are lost or ejected are the healer's; a brick
-that comes back after the healer gave it up is empty, as a new one is, and a balance begins by itself. What was
-written while a failure domain was away lies too close together, and no record says so: every turn looks for it.
+Segments are scanned in chunks, each planned against the bricks' current usage. Memory use therefore does not grow with
+the backlog, and a changed admin state or weight takes effect at the next chunk. No progress is persisted, because the
+records show what remains to be done.
+
+The healer handles shards on lost or ejected bricks. A brick that returns after the healer's grace period is as empty as
+a new one, and triggers a rebalance. Data written while a failure domain was offline is spread too narrowly, and no
+record marks it, so every round searches for it.
 """
 
 from collections import Counter
@@ -32,31 +34,31 @@ from dwd.services.timing.leisure import Leisure
 from dwd.services.upkeep.healing import GRACE_S
 from dwd.services.upkeep.rehousing import Rehousing
 
-_CHUNK: Final = 64  # segments looked at before others get their turn
-_AT_ONCE: Final = 2  # batches of segments moved at a time: nothing is in danger
-_RETRY_S: Final = 60.0  # after a brick failed or was full
+_CHUNK: Final = 64  # segments examined between yields
+_AT_ONCE: Final = 2  # batches moved concurrently; few, because no data is at risk
+_RETRY_S: Final = 60.0  # retry delay after a brick failed or was full
 _PERIOD_S: Final = 600.0
-_IN_FLIGHT_S: Final = 30.0  # after a brick's return: all nodes have seen it, and what they began before is recorded
-_BALANCE_WALKS_MAX: Final = 3  # what they leave is not worth another
+_IN_FLIGHT_S: Final = 30.0  # time after a brick's return by which all nodes have seen it and committed older writes
+_BALANCE_WALKS_MAX: Final = 3  # further scans would gain too little
 
 
 @attrs.frozen
 class MovingStatus:
-    """What is under way, and what was done since the start."""
+    """Drain and rebalance progress, and totals since startup."""
 
-    draining: Mapping[BrickId, int]  # bytes left on each brick that is emptied
-    balance_left: int  # bytes; 0: balanced, as far as it can be, or none is under way
+    draining: Mapping[BrickId, int]  # bytes left on each draining brick
+    balance_left: int  # bytes; 0 if as balanced as possible, or no rebalance is running
     bytes_moved: int
-    problem: str  # what failed last
+    problem: str  # the most recent failure
 
 
 class Mover:
-    """One task: drains, spreads, and balances if somebody asked for it. Others watch the bricks and their records."""
+    """The task that drains, spreads and, on request, rebalances shards, with tasks that watch the bricks."""
 
     def __init__(
         self, metadata: Metadata, segments: Segments, rehousing: Rehousing, *, grace_s: float = GRACE_S
     ) -> None:
-        """`grace_s`: the healer's."""
+        """Initialize the task. `grace_s` must match the healer's grace period."""
         self._metadata = metadata
         self._segments = segments
         self._bricks = segments.brick_set
@@ -71,21 +73,21 @@ class Mover:
         self._woken = trio.Event()
 
     def wake(self) -> None:
-        """A standing or a weight changed: look again now."""
+        """Start a round now, because an admin state or weight has changed."""
         self._woken.set()
 
     def balance(self) -> None:
-        """Begin to balance. A balance under way begins anew, with the weights of now."""
+        """Start a rebalance. A running one restarts with the current weights."""
         self._balance_wanted = True
         self.wake()
 
     def status(self) -> MovingStatus:
-        """An immutable snapshot."""
+        """Return the current progress."""
         draining = MappingProxyType(dict(self._draining))
         return MovingStatus(draining, self._balance_left, self._moved, self._problem)
 
     async def run(self) -> None:
-        """Move for ever."""
+        """Move shards until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._fill_returned)
             nursery.start_soon(self._follow_records)
@@ -94,7 +96,7 @@ class Mover:
                 self._woken = trio.Event()
                 self._failed = False
                 await self.drain()
-                if not self._balance_wanted:  # a balance begins with it
+                if not self._balance_wanted:  # a rebalance starts by spreading anyway
                     await self._spread()
                 while self._balance_wanted:
                     self._balance_wanted = False
@@ -103,7 +105,7 @@ class Mover:
                     await self._woken.wait()
 
     async def _fill_returned(self) -> None:
-        """Balance when a brick comes that never was here, or comes back whose shards may be elsewhere by now."""
+        """Rebalance when a brick is added, or returns after its shards may have been rebuilt elsewhere."""
         known = {number: self._bricks.appearances(number) for number in self._bricks.records()}
         returned = any(self._bricks.absence(number) >= self._grace_s for number in known)
         while True:
@@ -118,7 +120,7 @@ class Mover:
                 known[number] = appearances
 
     async def _follow_records(self) -> None:
-        """An operator may have spoken to another node: then only a brick's record tells of a drain, or of a weight."""
+        """Watch the brick records for drains and weight changes requested through another node."""
         while True:
             before = self._bricks.records()
             await self._bricks.changed.wait()
@@ -129,7 +131,7 @@ class Mover:
                 self.wake()
 
     async def _follow_takers(self) -> None:
-        """Take a turn when a brick takes shards again, however short its absence was, and another a little later."""
+        """Start a round whenever a brick becomes writable again, and another one a little later."""
         again = inf
         while True:
             before = self._takers()
@@ -149,12 +151,12 @@ class Mover:
             yield chunk
 
     def _leaving(self) -> Collection[BrickId]:
-        """Bricks that are to be emptied, and can be read."""
+        """Return the draining bricks that are readable."""
         here = self._segments.bricks
         return frozenset(n for n, r in self._bricks.records().items() if r.standing is Standing.DRAINING and n in here)
 
     async def drain(self) -> None:
-        """Empty the bricks that are draining, as far as there is room elsewhere."""
+        """Empty the draining bricks as far as free space elsewhere allows."""
         leaving = self._leaving()
         self._draining = await self._held_by(leaving)
         leisure = Leisure()
@@ -183,7 +185,7 @@ class Mover:
                     self._draining[source] = max(0, self._draining[source] - shard_bytes(move.segment))
 
     async def rebalance(self) -> None:
-        """Walk until nothing is to be moved that can be; first of all what too many shards of are in one domain."""
+        """Spread the segments that are concentrated in one failure domain, then balance the bricks."""
         await self._spread()
         for _ in range(_BALANCE_WALKS_MAX):
             if not await self._balance_once() or self._balance_wanted:
@@ -193,7 +195,7 @@ class Mover:
     async def _spread(self) -> None:
         takers = Chooser(self._bricks.writable(within_reserve=True))
         if takers.domains in {1, takers.bricks}:
-            return  # nothing would be moved: a volume on one node is spared the walk
+            return  # nothing could move, so a single-node volume skips the scan
         leisure = Leisure()
         for chunk in self._chunks():
             moves = plan_spread(chunk, candidates(self._bricks, within_reserve=True))
@@ -204,7 +206,7 @@ class Mover:
         await self._perform(moves)
 
     async def _balance_once(self) -> int:
-        """Bytes that were moved."""
+        """Run one balancing scan and return the bytes moved."""
         counted = await self._count()
         held, before = Counter(counted.by_brick), self._moved
 
@@ -236,7 +238,7 @@ class Mover:
         return Holdings(held, of_one)
 
     async def _perform(self, moves: Sequence[Move]) -> list[Move]:
-        """Those that were done."""
+        """Perform the moves and return those that succeeded."""
         planned = [Rebuild(move.segment, {index: target for index, _, target in move.shards}) for move in moves]
         done: list[Move] = []
         for move, outcome in zip(moves, await self._rehousing.perform_all(planned), strict=True):

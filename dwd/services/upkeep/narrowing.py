@@ -1,7 +1,7 @@
-"""Which segments are to be written anew at a narrower mode, as the bricks are too few for theirs for good (ADR 22).
+"""Selection of segments to rewrite in a narrower mode when there are permanently too few bricks (ADR 22).
 
-Rules: a brick in service counts, however long it is missing; one that was ejected or removed does not. Nothing is
-written anew unless it survives more losses afterwards, and never into the last of the volume's room.
+An in-service brick counts however long it is offline; an ejected or removed one does not. A segment is rewritten only
+if it will then survive more losses, and never if the volume is nearly full.
 """
 
 from dwd.model.protection import Protection
@@ -12,7 +12,7 @@ from dwd.services.segments.diagnosis import Diagnosis
 
 
 class Narrowing:
-    """By the bricks as they are when it is made."""
+    """The restriping decision, based on the bricks at construction time."""
 
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
@@ -20,7 +20,7 @@ class Narrowing:
         self._takers = Chooser(bricks.writable())
 
     def helps(self, diagnosis: Diagnosis, stored_bytes: int) -> bool:
-        """Of a segment for whose shards there is no brick. `stored_bytes`: of all files of the volume."""
+        """Return whether to rewrite a segment that has no target bricks. `stored_bytes` is the volume's total."""
         segment = diagnosis.segment
         if diagnosis.away or not self._takers.bricks or self._in_service.holds(segment.protection):
             return False

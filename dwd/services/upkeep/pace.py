@@ -1,4 +1,4 @@
-"""How long background work will take: its bytes at the rate that it may have, or had, or has on such disks."""
+"""Duration estimates for background work, from a budgeted, measured or assumed rate."""
 
 from typing import Final, Literal
 
@@ -8,24 +8,24 @@ from dwd.model.units import MIB
 from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.pacing import Pacer
 
-_READ_FOR_WRITTEN: Final = 2  # at least: a copy reads what it writes, a computed shard reads k times that
-_ASSUMED: Final = 100 * MIB  # read and written each second, where nothing is bounded and nothing was measured
+_READ_FOR_WRITTEN: Final = 2  # lower bound: a copy reads what it writes, a reconstruction k times as much
+_ASSUMED: Final = 100 * MIB  # bytes read and written per second when there is no limit and no measurement
 
 
 @attrs.frozen
 class Rate:
-    """Bytes that are read and written each second, and how that is known."""
+    """A rate in bytes read and written per second, and its source."""
 
     bytes_per_s: float
     source: Literal["budget", "measured", "assumed"]
 
     def seconds(self, touched: int) -> float:
-        """For so many bytes read and written."""
+        """Return the time needed to read and write `touched` bytes in total."""
         return touched / self.bytes_per_s
 
 
 def rate(pacer: Pacer, healer: Healer) -> Rate:
-    """The rate that an estimate is made with."""
+    """Return the rate to use for estimates."""
     budget = pacer.status().bytes_per_s
     if budget:
         return Rate(budget, "budget")

@@ -1,8 +1,8 @@
-"""How fast background work may go: one budget of bytes and operations that healing, scrub, moving and converting share.
+"""Throttling of background work: one budget of bytes and operations for healing, scrub, moves and conversion.
 
-Rules: it yields: while files are read and written it takes a small share of their speed, and the whole of its
-ceiling otherwise; a deadline that could not be kept like that goes before. What is spent is spent before the
-work is done, so a burst is one segment at most for each who works.
+While files are being read or written, background work gets a small share of the foreground rate; otherwise it gets its
+full limit. A deadline that would be missed overrides the share. Budget is charged before the work is done, so a burst
+is at most one segment per worker.
 """
 
 from collections.abc import Callable
@@ -15,20 +15,20 @@ from dwd.codec.budget import Budget
 from dwd.model.units import MIB
 from dwd.services.timing.finishing import finishing
 
-_GLANCE_S: Final = 0.05  # how often it is looked whether the foreground does anything
-_SAMPLE_S: Final = 0.25  # how often its speed is measured, while it does
-_STALE_S: Final = 2.0  # after such a pause of ours nothing is known of it:
-_LOOK_S: Final = 0.06  # so it is watched for a moment before anything is begun: for longer than a glance takes
-_BUSY_BYTES_PER_S: Final = 4 * MIB  # of the foreground: below this nobody is held up
-_BUSY_SHARE: Final = 0.125  # of the foreground's speed, for us while it is busy
-_BUSY_LEAST_BYTES_PER_S: Final = 8 * MIB  # and no less, or a busy volume would never heal
-_BUSY_MOST_BYTES_PER_S: Final = 40 * MIB  # nor more: bytes from memory are quick to read, and ours cost a processor
-_BUSY_S: Final = 1.0  # without a busy glance before the foreground counts as idle: it pauses between files
+_GLANCE_S: Final = 0.05  # interval for detecting foreground activity
+_SAMPLE_S: Final = 0.25  # interval for measuring the foreground rate while it is active
+_STALE_S: Final = 2.0  # after a background pause this long, the foreground rate is unknown
+_LOOK_S: Final = 0.06  # observation time before resuming work; must exceed _GLANCE_S
+_BUSY_BYTES_PER_S: Final = 4 * MIB  # below this rate the foreground counts as idle
+_BUSY_SHARE: Final = 0.125  # background share of the rate of a busy foreground
+_BUSY_LEAST_BYTES_PER_S: Final = 8 * MIB  # lower limit, or a busy volume would never heal
+_BUSY_MOST_BYTES_PER_S: Final = 40 * MIB  # upper limit: cached foreground reads are fast, and background work costs CPU
+_BUSY_S: Final = 1.0  # quiet time before the foreground counts as idle, since it pauses between files
 
 
 @attrs.frozen
 class PacingStatus:
-    """What was spent, and what the rate is now (None: no bound)."""
+    """The budget spent so far and the current rate limit (None if unlimited)."""
 
     bytes_spent: int
     operations_spent: int
@@ -37,16 +37,16 @@ class PacingStatus:
 
 
 class Pacer:
-    """The shared budget. `foreground` counts the bytes that files were read and written by, ever rising."""
+    """The shared background budget. `foreground` returns the cumulative bytes of file reads and writes."""
 
     def __init__(
         self, budget: Budget, foreground: Callable[[], int], keep: Callable[[Budget], None] = lambda _: None
     ) -> None:
-        """`keep` has a budget outlive the process; it blocks."""
+        """Initialize the budget. `keep` persists a changed budget, and blocks."""
         self.budget = budget
         self._keep = keep
         self._changing = trio.Lock()
-        self.least_bytes_per_s = 0.0  # what a deadline demands
+        self.least_bytes_per_s = 0.0  # minimum rate required by a deadline
         self._foreground = foreground
         self._excused = 0
         self._glanced_at = float("-inf")
@@ -60,25 +60,25 @@ class Pacer:
 
     @property
     def is_unbounded(self) -> bool:
-        """Whether nothing holds background work up now."""
+        """Whether background work is currently unthrottled."""
         now = trio.current_time()
-        if self._free_at > now:  # who waits for its turn does not glance, and the foreground only seems idle
+        if self._free_at > now:  # waiting workers do not sample, so the foreground may only seem idle
             return False
         return self.budget.operations_per_s is None and self._rate(now) is None
 
     async def change(self, changed: Callable[[Budget], Budget]) -> None:
-        """Go on with another budget, also after a restart. Raises StoreFailed: it cannot be kept."""
+        """Change the budget persistently. Raises StoreFailed if it cannot be saved."""
         async with self._changing, finishing():
             budget = changed(self.budget)
             await trio.to_thread.run_sync(self._keep, budget)
             self.budget = budget
 
     def excuse(self, length: int) -> None:
-        """So many bytes that the foreground's counter rose by were our own."""
+        """Exclude bytes of background work from the foreground counter."""
         self._excused += length
 
     async def spend(self, length: int, operations: int) -> None:
-        """Wait until so many bytes may be read and written, in so many operations."""
+        """Wait until the budget allows `length` bytes of I/O in `operations` operations."""
         if trio.current_time() - self._glanced_at > _STALE_S:
             await self._look()
         now = trio.current_time()
@@ -94,7 +94,7 @@ class Pacer:
         await trio.sleep_until(start)
 
     async def _look(self) -> None:
-        """Begin with what the foreground does now, not with what it did some time ago."""
+        """Discard stale samples and observe the foreground briefly."""
         self._idle_from = self._sampled_at = float("-inf")
         self._glanced_at, self._glanced = trio.current_time(), self._counted()
         self._sampled = self._glanced
@@ -104,7 +104,7 @@ class Pacer:
         return self._foreground() - self._excused
 
     def _glance(self, now: float) -> None:
-        """A stream is to have its speed at once, so a short look tells that it began; its speed takes a longer one."""
+        """Sample the foreground: a short interval detects a new stream at once, a longer one measures its rate."""
         seconds, counted = now - self._glanced_at, self._counted()
         if seconds >= _GLANCE_S:
             speed = max(0, counted - self._glanced) / seconds
@@ -118,7 +118,7 @@ class Pacer:
             self._sampled_at, self._sampled = now, counted
 
     def _rate(self, now: float) -> float | None:
-        """Bytes each second; None: no bound."""
+        """Return the rate limit in bytes per second, or None if unlimited."""
         ceiling = self.budget.bytes_per_s
         if now >= self._idle_from:
             return ceiling
@@ -127,5 +127,5 @@ class Pacer:
         return yielding if ceiling is None else min(ceiling, yielding)
 
     def status(self) -> PacingStatus:
-        """An immutable snapshot."""
+        """Return the current throttling status."""
         return PacingStatus(self._bytes, self._operations, self._rate(trio.current_time()), self._speed)

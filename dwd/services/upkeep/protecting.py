@@ -1,7 +1,7 @@
-"""The protection of a directory or file: set, looked at, and its conversion paused, resumed, taken back.
+"""Admin commands for protection policies: show and set them, and pause, resume or revert conversions.
 
-Rules: a mode is accepted when the bricks in service can ever hold it at full width; while some of them are away, what
-is written gets the strongest that fits. A dry run changes nothing.
+A mode is accepted if the in-service bricks can hold it at full width. While some of them are offline, writes get the
+strongest mode that fits. A dry run changes nothing.
 """
 
 from collections.abc import Callable
@@ -39,7 +39,7 @@ _INHERIT_WORDS: Final = frozenset({INHERIT, "inherit"})
 
 @attrs.frozen
 class _Place:
-    """What a path leads to, and what it would have if nothing were set on it."""
+    """A resolved path, and the protection it would inherit without its own policy."""
 
     path: str
     inode: Inode
@@ -48,27 +48,27 @@ class _Place:
 
 @attrs.define(eq=False)
 class Protecting:
-    """All about policies."""
+    """The admin operations on protection policies."""
 
     register: BrickRegister
     converter: Converter
     snapshots: Snapshots
-    default: Protection  # the volume's
+    default: Protection  # the volume's default
     rate: Callable[[], Rate]
-    _paths: dict[InodeNumber, bytes] = attrs.field(factory=dict, init=False)  # of conversions, as they were found last
+    _paths: dict[InodeNumber, bytes] = attrs.field(factory=dict, init=False)  # cached paths of conversions
 
-    # ---- what an operator asks ----
+    # ---- admin commands ----
 
     async def show(self, path: str) -> ProtectReport:
-        """How it stands. Raises NamespaceRefusal."""
+        """Report the protection of a path. Raises NamespaceRefusal."""
         return self._report(self._find(path), dry_run=False)
 
     async def set(self, path: str, mode: str) -> ProtectReport:
-        """Set a policy, and begin to convert what it reaches.
+        """Set a policy and start converting what it covers.
 
         Raises:
-            NamespaceRefusal: there is nothing at this path, or it has no bytes to protect.
-            BadConfig: no such mode, or the bricks are too few for it.
+            NamespaceRefusal: the path does not exist, or has no data to protect.
+            BadConfig: the mode is unknown, or there are too few bricks for it.
         """
         place, wanted = self._find(path), self._parse(mode)
         async with finishing():
@@ -76,7 +76,7 @@ class Protecting:
         return self._report(self._find(path), dry_run=False)
 
     async def estimate(self, path: str, mode: str, show: ShowProgress) -> ProtectReport:
-        """What setting it would take. Raises as set()."""
+        """Estimate the cost of setting a policy. Raises the same errors as `set`."""
         place, wanted = self._find(path), self._parse(mode)
         target = wanted or place.inherited or self.default
         number = place.inode.number
@@ -102,7 +102,7 @@ class Protecting:
         )
 
     def _lack_of_room(self, growth: int, target: Protection) -> str:
-        """Old segments go as new ones come, so only what it takes more has to be free."""
+        """Return a warning if the growth does not fit. Old segments are freed as new ones are written."""
         bricks = self.register.bricks
         rooms = bricks.rooms()
         takers = [rooms[one.brick] for one in bricks.writable() if one.brick in rooms]
@@ -110,22 +110,22 @@ class Protecting:
         if growth <= room:
             return ""
         return (
-            f"it takes {growth} bytes more on the bricks, which have room for {room}: the volume would be full before "
-            "all is converted; add bricks, delete files, or choose another mode"
+            f"the conversion needs {growth} more bytes on the bricks, which have {room} free: the volume would "
+            "fill up before it finishes; add bricks, delete files, or choose another mode"
         )
 
     async def pause(self, path: str) -> ProtectReport:
-        """Stop converting. Raises NamespaceRefusal, NothingToDo."""
+        """Pause a conversion. Raises NamespaceRefusal, NothingToDo."""
         await self.converter.pause(self._converting(path))
         return await self.show(path)
 
     async def resume(self, path: str) -> ProtectReport:
-        """Go on converting. Raises NamespaceRefusal, NothingToDo."""
+        """Resume a conversion. Raises NamespaceRefusal, NothingToDo."""
         await self.converter.resume(self._converting(path))
         return await self.show(path)
 
     async def revert(self, path: str) -> ProtectReport:
-        """Convert back to what it had before. Raises NamespaceRefusal, NothingToDo."""
+        """Convert a path back to its previous protection. Raises NamespaceRefusal, NothingToDo."""
         place = self._find(path)
         async with finishing():
             try:
@@ -134,26 +134,26 @@ class Protecting:
                 raise NothingToDo(f"{path}: {nothing}") from nothing
         return await self.show(path)
 
-    # ---- what status asks ----
+    # ---- status queries ----
 
     def now(self, wanted: Protection) -> Protection:
-        """What is written gets at this moment; the wanted one if nothing can be written."""
+        """Return the protection that a write would get now, or `wanted` if nothing can be written."""
         bricks = self.register.bricks
         chooser = Chooser(bricks.writable())
         return chooser.fitting(bricks.in_service.cap(wanted)) if chooser.bricks > bricks.margin_due(wanted) else wanted
 
     def conversions(self) -> tuple[ConversionProgress, ...]:
-        """All that are not done."""
+        """Return the progress of all unfinished conversions."""
         found = self.converter.status()
         self._paths = {one.number: self._paths[one.number] for one in found if one.number in self._paths}
         return tuple(_progress(self._name(one.number), one) for one in found)
 
     def _name(self, number: InodeNumber) -> str:
-        """A directory's path; to find a file's would take a walk through everything."""
+        """Return a directory's path, or a file's inode number, since finding its path needs a full scan."""
         inode = self._state.find_inode(number)
         if inode is None or not inode.is_directory:
             return f"inode {number}"
-        if not self._is_where_it_was(number):  # every scrape asks, and finding a path reads all directories above
+        if not self._is_where_it_was(number):  # cached: every scrape asks, and a lookup reads all ancestors
             self._paths[number] = paths(self._state, [number]).get(number, b"?")
         return shown_name(self._paths[number])
 
@@ -163,7 +163,7 @@ class Protecting:
         except NamespaceRefusal:
             return False
 
-    # ---- from here on its own business ----
+    # ---- helpers ----
 
     @property
     def _state(self) -> State:
@@ -174,11 +174,11 @@ class Protecting:
         inode = resolve(self._state, name)
         above = resolve(self._state, name.rstrip(b"/").rpartition(b"/")[0] or b"/")
         if not (inode.is_directory or inode.is_regular):
-            raise Refusal(f"{path} is neither a directory nor a file: it has no bytes to protect")
+            raise Refusal(f"{path} is neither a directory nor a regular file: it has no data to protect")
         return _Place(path, inode, None if inode.number == above.number else above.protection)
 
     def _parse(self, mode: str) -> Protection | None:
-        """None: what is above it has. Raises BadConfig."""
+        """Parse and validate a mode; None means inherit. Raises BadConfig."""
         if mode.strip().lower() in _INHERIT_WORDS:
             return None
         wanted = parse_protection(mode)
@@ -190,11 +190,11 @@ class Protecting:
     def _converting(self, path: str) -> InodeNumber:
         number = self._find(path).inode.number
         if self._state.conversion(number) is None:
-            raise NothingToDo(f"no conversion of {path} itself is under way")
+            raise NothingToDo(f"no conversion of {path} itself is in progress")
         return number
 
     def _under_way(self, place: _Place) -> ConversionProgress | None:
-        """Its own conversion, or else one of what was moved into it."""
+        """Return the path's own conversion, or else that of something moved into it."""
         number, found = place.inode.number, self.converter.status()
         own = next((one for one in found if one.number == number), None)
         if own is not None:
@@ -220,7 +220,7 @@ class Protecting:
 
 
 def _estimate(state: State, number: InodeNumber, wanted: Protection, default: Protection, beat: Beat) -> Estimate:
-    """The last of the running totals."""
+    """Run the estimate to completion and return its final totals."""
     total = Estimate(0, 0, 0, 0, 0, 0)
     for total in estimate(state, number, wanted, default):
         beat(total.files)

@@ -1,6 +1,6 @@
-"""Answers: where the bytes of a path are, and what the loss of bricks would mean.
+"""Placement reports: where a path's data is stored, and what losing bricks would mean.
 
-Over one state of the volume, in a thread. Totals count everything; only what is listed is cut.
+Each report runs in a thread on one snapshot of the volume. Totals are complete; only the listings are truncated.
 """
 
 from collections import Counter
@@ -30,19 +30,19 @@ from dwd.services.upkeep.healing import Healer
 from dwd.services.upkeep.pace import Rate
 from dwd.wire.reports_protection import BrickShare, SegmentPlace, WhatIfReport, WhereReport
 
-_PAGE: Final = 256  # entries of a directory, or extents of a file
+_PAGE: Final = 256  # directory entries or file extents per page
 _NODE: Final = "node:"
-_SILENT: Final = "too few voters would be left for the metadata: no file could be read until enough of them are back"
+_SILENT: Final = "too few voters would remain for a metadata quorum: no file could be read until enough of them return"
 
 
 @attrs.define
 class _Gathered:
-    """What was counted of a path."""
+    """The totals accumulated for a path."""
 
     gone: Collection[BrickId]
     bad: BadShards
     limit: int
-    default: Protection  # the volume's
+    default: Protection  # the volume's default
     files: int = 0
     size: int = 0
     inline: int = 0
@@ -50,13 +50,13 @@ class _Gathered:
     unreadable: int = 0
     zero_margin: int = 0
     worst: int | None = None
-    segments: set[SegmentId] = attrs.Factory(set)  # a hundred bytes for each 4 MiB
+    segments: set[SegmentId] = attrs.Factory(set)  # about 100 bytes of memory per 4 MiB of data
     listed: list[SegmentPlace] = attrs.Factory(list)
     shards: Counter[BrickId] = attrs.Factory(Counter)
     used_on: Counter[BrickId] = attrs.Factory(Counter)
 
     def add(self, portion: Portion, inode: Inode) -> None:
-        """Count in bytes of one file in one segment."""
+        """Count one file's data in one segment."""
         self.size += portion.bytes
         segment = portion.segment
         if segment is None:
@@ -94,7 +94,7 @@ class _Gathered:
 
 
 def gather(state: State, path: bytes, gathered: _Gathered, beat: Beat) -> Inode:
-    """Count what a path leads to, and everything below it. Raises NamespaceRefusal."""
+    """Accumulate the totals for a path and everything below it. Raises NamespaceRefusal."""
     top = resolve(state, path)
     for done, inode in enumerate(_below(state, top)):
         if done % BEAT_EVERY == 0:
@@ -110,7 +110,7 @@ def gather(state: State, path: bytes, gathered: _Gathered, beat: Beat) -> Inode:
 
 
 def _below(state: State, top: Inode) -> Iterator[Inode]:
-    """An inode, and all below it if it is a directory; one with several names once."""
+    """Yield an inode and everything below it. A hard-linked file is yielded once."""
     yield top
     named: set[InodeNumber] = set()
     stack = [(top.number, 0)] if top.is_directory else []
@@ -132,16 +132,16 @@ def _below(state: State, top: Inode) -> Iterator[Inode]:
 
 @attrs.define(eq=False)
 class Questions:
-    """Both of them."""
+    """The `where` and `what_if` reports."""
 
     register: BrickRegister
     healer: Healer
     snapshots: Snapshots
     rate: Callable[[], Rate]
-    spare_voters: Callable[[Collection[NodeId]], int | None]  # without these nodes; None: no voter would lack
+    spare_voters: Callable[[Collection[NodeId]], int | None]  # without these nodes; None if no voter would be missing
 
     async def where(self, path: str, limit: int, show: ShowProgress) -> WhereReport:
-        """Where the bytes of a file are, or of everything in a directory. Raises NamespaceRefusal."""
+        """Report where the data of a file or directory tree is stored. Raises NamespaceRefusal."""
         name = volume_path(path)
         found = _Gathered(self.register.absent(), self.healer.bad_shards(), limit, self.register.segments.protection)
         top = await self.snapshots.ask(lambda state, beat: gather(state, name, found, beat), show)
@@ -172,7 +172,7 @@ class Questions:
         )
 
     async def what_if(self, names: Collection[str], limit: int, show: ShowProgress) -> WhatIfReport:
-        """What would be without these bricks or nodes, and those that are missing already. Raises UnknownBrick."""
+        """Report the impact of losing these bricks or nodes on top of current failures. Raises UnknownBrick."""
         lost = self._named(names)
         await confirm(self.register.bricks, but=lost)
         missing_now = {record.id for record in self.register.present()} & self.register.absent()
@@ -199,39 +199,40 @@ class Questions:
         )
 
     def _fate_of_metadata(self, names: Collection[str]) -> Fate | None:
-        """They are lost with nodes, not with bricks: each data folder has them."""
+        """Return the outcome for the metadata, which is in each data directory and so is lost only with nodes."""
         spare = self.spare_voters({node for name, node in self._nodes().items() if name in names})
         return None if spare is None else fate_at(spare)
 
     def _nodes(self) -> dict[str, NodeId]:
-        """By what they are called here. A witness has no bricks, and a node that is in no cluster has no record."""
+        """Map `node:N` names to ids, including witnesses (no bricks) and a standalone node (no record)."""
         members = (one.id for one in self.register.metadata.state.nodes() if one.is_present)
         return {f"{_NODE}{node}": node for node in (*members, *(one.node for one in self.register.present()))}
 
     def _named(self, names: Collection[str]) -> set[BrickId]:
-        """The bricks that were said: by id, or all of a node."""
+        """Resolve brick ids and node names to a set of bricks."""
         if not names:
-            raise Refusal("name at least one brick")
+            raise Refusal("specify at least one brick")
         lost: set[BrickId] = set()
         for name in names:
             named = {one.id for one in self.register.present() if name in {str(one.id), f"{_NODE}{one.node}"}}
             if not named and name not in self._nodes():
-                raise UnknownBrick(f"{name!r} is no brick and no node: give ids of bricks, or {_NODE}N")
+                raise UnknownBrick(f"{name!r} is neither a brick nor a node: specify brick ids or {_NODE}N")
             lost |= named
         return lost
 
 
 def _never(homeless: int) -> str:
     return (
-        f"{homeless} shards would have no brick with room to be rebuilt on: protection never comes back by itself, "
-        "until a brick is added or replaced; after `dwd brick remove` of the lost ones, at a narrower mode that fits"
+        f"{homeless} shards would have no brick with free space to be rebuilt on: protection is not restored "
+        "until a brick is added or replaced, or, at a narrower mode that fits, after `dwd brick remove` of the "
+        "lost bricks"
     )
 
 
 def volume_path(path: str) -> bytes:
-    """A path from the volume's root, as names are. Raises Refusal."""
+    """Convert a path from the volume's root to bytes. Raises Refusal if it is not absolute."""
     if not path.startswith("/"):
-        raise Refusal(f"path {path}: give it from the volume's root, beginning with /")
+        raise Refusal(f"path {path}: must start at the volume's root, beginning with /")
     return read_name(path)
 
 

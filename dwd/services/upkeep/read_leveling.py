@@ -1,7 +1,7 @@
-"""Set how fresh reads must be, for a file, for a directory and all below it, or for the volume.
+"""The admin command that sets the read level of a file, a directory tree or the volume.
 
-Rules: a walk over the state as it is, in bounded commands; what is made meanwhile in a directory that was done has its
-level by itself. A walk that is broken off is finished by asking again.
+The tree is walked in the live state and updated with commands of bounded size. Entries created in an already updated
+directory inherit its level. Repeating the command completes an interrupted walk.
 """
 
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ from dwd.wire.admin import Progress
 from dwd.wire.reports_cluster import ReadLevelName, ReadLevelReport
 
 _DEFAULT: Final = "default"
-_PAGE: Final = 256  # entries
+_PAGE: Final = 256  # directory entries per page
 _WORDS: Final[dict[ReadLevel, ReadLevelName]] = {
     ReadLevel.STRONG: "strong",
     ReadLevel.QUORUM: "quorum",
@@ -38,16 +38,16 @@ _WORDS: Final[dict[ReadLevel, ReadLevelName]] = {
 
 @attrs.define(eq=False)
 class ReadLeveling:
-    """Of any node: what it says goes through the log."""
+    """The read level command. It runs on any node, and its changes go through the log."""
 
     metadata: Metadata
 
     async def set(self, path: str, level: str, show: ShowProgress) -> ReadLevelReport:
-        """Set it, if a level is said, and say how it is.
+        """Set the read level of a path if `level` is given, and report the effective level.
 
         Raises:
             NamespaceRefusal: there is no such path.
-            Refusal, BadConfig: the level is none, or none for the volume.
+            Refusal, BadConfig: the level is unknown, or is not valid for the volume's root.
         """
         top = resolve(self.metadata.state, volume_path(path))
         changed = 0
@@ -65,7 +65,7 @@ class ReadLeveling:
 
     async def _set_volume(self, level: str) -> None:
         if level == _DEFAULT:
-            raise Refusal("the volume has no default to go back to: give strong, quorum, local or eventual")
+            raise Refusal("the volume has no default to inherit: specify strong, quorum, local or eventual")
         await self.metadata.perform(SetVolumeReadLevel(parse_read_level(level)))
 
     async def _set_below(self, top: Inode, level: ReadLevel | None, show: ShowProgress) -> int:
@@ -78,7 +78,7 @@ class ReadLeveling:
         return changed
 
     def _batches(self, top: Inode) -> Iterator[tuple[InodeNumber, ...]]:
-        """A directory before what is in it: what is made there from then on has its level."""
+        """Yield batches of inodes, each directory before its contents so that new entries inherit its level."""
         batch: list[InodeNumber] = []
         for inode in chain((top,), self._below(top)):
             batch.append(inode.number)
@@ -94,7 +94,7 @@ class ReadLeveling:
             number, cookie = stack.pop()
             found = self.metadata.state.find_inode(number)
             if found is None or found.links == 0:
-                continue  # it was removed meanwhile
+                continue  # removed during the walk
             listed, complete = list_directory(self.metadata.state, number, cookie, _PAGE)
             if not complete:
                 stack.append((number, listed[-1].cookie))

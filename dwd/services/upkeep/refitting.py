@@ -1,7 +1,7 @@
-"""Write anew, at their own protection, bytes of files that lie in a segment of another.
+"""Conversion of file data that is stored in a segment with a different protection.
 
-A segment that a mount has packed for files of several policies has the strongest of them. The scrub meets every segment
-within its days, and has what does not fit moved.
+A segment that a mount packs from files with different policies gets the strongest of them. The scrub visits every
+segment once per period, and has mismatched data rewritten at its file's own protection.
 """
 
 from contextlib import suppress
@@ -16,7 +16,7 @@ from dwd.services.upkeep.repacker import Repacker
 
 
 class Refitter:
-    """Asked segment by segment."""
+    """The converter of mixed segments, called by the scrub for each segment."""
 
     def __init__(self, metadata: Metadata, segments: Segments, repacker: Repacker, pacer: Pacer) -> None:
         self._metadata = metadata
@@ -26,7 +26,7 @@ class Refitter:
         self.bytes_moved = 0
 
     async def refit(self, segment: Segment) -> None:
-        """Move what does not fit, of one other protection; what cannot be moved now is met again by the next scrub."""
+        """Move the mismatched data of one protection out of a segment. The next scrub handles the rest."""
         plan = plan_misfits(self._metadata.state, segment, self._segments.protection)
         if not plan.moves:
             return

@@ -1,9 +1,11 @@
-"""Give shards of a segment other bricks: computed or copied, durable there, then named by a command.
+"""Shard migration: shards are copied or reconstructed onto new bricks, then committed by a command.
 
-Rules: the record names a shard's new brick only when the shard is durable there, and its old file goes only when
-that command is. A segment that changed meanwhile is passed over, and what was written for it removed. A crash in
-between leaves at most a shard that the record does not name there: the sweep (garbage.py) takes it. So does a lead that
-ends: from then on nothing is removed here, for the next leader may have named what is the same there.
+The record points to a new brick only after the shard is durable there, and the old file is removed only after that
+command is durable. A segment that changed concurrently is skipped, and the shards written for it are removed.
+
+A crash leaves at most unreferenced shards, which the sweep removes (see `dwd.services.upkeep.garbage`). The same
+applies when leadership ends: nothing more is removed here, because the next leader may have recorded an identical
+shard.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -26,23 +28,23 @@ from dwd.services.upkeep.pacing import Pacer
 
 _T = TypeVar("_T")
 
-_BATCH: Final = 4  # segments, made one after the other; a stream that begins shares the disks with what is under way
+_BATCH: Final = 4  # segments per sequential batch; a new foreground stream shares the disks with running batches
 
-Rehoused: TypeAlias = bool | SegmentLost | NoSpace | BrickFault  # done, or passed over, or why not
+Rehoused: TypeAlias = bool | SegmentLost | NoSpace | BrickFault  # True if done, False if skipped, or the error
 
 
 @attrs.frozen
 class RehousingStatus:
-    """What was done since the start."""
+    """Shard migration totals since startup."""
 
     segments: int
     shards: int
     bytes: int  # written
-    passed_over: int  # segments that changed meanwhile
+    passed_over: int  # segments skipped because they changed concurrently
 
 
 class Rehousing:
-    """One segment at a time for each who asks; healing and moving share it."""
+    """The shard migration service shared by healing and rebalancing."""
 
     def __init__(self, metadata: Metadata, segments: Segments, claims: Claims, pacer: Pacer) -> None:
         self._metadata = metadata
@@ -52,17 +54,17 @@ class Rehousing:
         self._done = RehousingStatus(0, 0, 0, 0)
 
     def batches(self, planned: Iterable[_T]) -> Iterator[list[_T]]:
-        """What is to be performed in company: several while nothing bounds the rate, or else one at a time."""
+        """Group planned work into batches: several segments while unthrottled, otherwise one at a time."""
         left = iter(planned)
         while batch := list(islice(left, _BATCH if self.pacer.is_unbounded else 1)):
             yield batch
 
     async def perform(self, planned: Rebuild) -> bool:
-        """Put shards on these bricks, within the budget; False: the segment is not any more as it was planned for.
+        """Migrate a segment's shards within the budget; return False if the segment is locked or has changed.
 
         Raises:
-            SegmentLost: too few of its shards can be read.
-            NoSpace, BrickFault: a brick did not take its shard.
+            SegmentLost: too few of its shards are readable.
+            NoSpace, BrickFault: a target brick did not accept its shard.
         """
         (outcome,) = await self.perform_all([planned])
         if isinstance(outcome, bool):
@@ -70,7 +72,7 @@ class Rehousing:
         raise outcome
 
     async def perform_all(self, planned: Sequence[Rebuild]) -> list[Rehoused]:
-        """The same for several segments: what came of each."""
+        """Migrate the shards of several segments and return the outcome for each."""
         for one in planned:
             await self.pacer.spend(*_cost(one))
         outcomes: dict[SegmentId, Rehoused] = {one.id: False for one in planned}
@@ -112,8 +114,8 @@ class Rehousing:
         return True
 
     async def _name(self, segment: Segment, bricks: tuple[BrickId, ...]) -> bool:
-        """Whether the record names these bricks now."""
-        if bricks == segment.bricks:  # mended in place
+        """Commit the new brick list, and return whether the record now has it."""
+        if bricks == segment.bricks:  # repaired in place
             now = self._metadata.state.find_segment(segment.id)
             return now is not None and now.bricks == bricks
         try:
@@ -138,16 +140,16 @@ class Rehousing:
     async def _remove(self, segment: Segment, shards: Iterable[tuple[ShardIndex, BrickId]]) -> None:
         for index, brick in shards:
             if still_holds():
-                with suppress(BrickFault):  # the sweep meets it again
+                with suppress(BrickFault):  # the sweep removes it later
                     await self._segments.remove_shard(segment.id, index, brick)
 
     def status(self) -> RehousingStatus:
-        """An immutable snapshot."""
+        """Return the current totals."""
         return self._done
 
 
 def _cost(rebuild: Rebuild) -> tuple[int, int]:
-    """Bytes and operations of computing shards of a segment and writing them."""
+    """Return the bytes and operations needed to reconstruct and write a segment's shards."""
     segment = rebuild.segment
     touched = segment.protection.k + len(rebuild.targets)
     return touched * segment.protection.shard_length(segment.length), touched

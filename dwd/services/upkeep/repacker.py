@@ -1,6 +1,6 @@
-"""Perform repacking plans: copy living bytes into new segments, so that dead ones can go.
+"""Compaction: copying live data into new segments so that dead segments can be freed.
 
-Plans of a conversion, of an upgrade and of misfits are performed here too (dwd.namespace.converting).
+This module also executes the plans for conversions, upgrades and mixed segments (see `dwd.namespace.converting`).
 """
 
 from collections.abc import Generator
@@ -23,14 +23,14 @@ from dwd.services.timing.haste import Courtesy
 from dwd.services.timing.leisure import Leisure
 
 _PERIOD_S = 1.0
-_INLINE_PLANS_MAX = 8  # performed in one turn: somewhat more than the high mark
-_INLINE_AGE_S = 30.0  # inline bytes are packed after this long even when they are few
+_INLINE_PLANS_MAX = 8  # plans per round; together somewhat more than the high-water mark
+_INLINE_AGE_S = 30.0  # inline data is packed after this long even if there is little of it
 
 _Plan = TypeVar("_Plan")
 
 
 async def _at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
-    """While others go on: there may be many pieces to look for."""
+    """Run a planner to completion, yielding to other tasks because it may scan many extents."""
     leisure = Leisure()
     while True:
         try:
@@ -42,7 +42,7 @@ async def _at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
 
 
 class Repacker:
-    """One task, one segment at a time, so that it never takes more than a share of the bricks."""
+    """The compaction task. It writes one segment at a time to limit its share of brick I/O."""
 
     def __init__(self, metadata: Metadata, segments: Segments) -> None:
         self._metadata = metadata
@@ -54,7 +54,7 @@ class Repacker:
         self.bytes_moved = 0
 
     async def run(self) -> None:
-        """Repack now and then."""
+        """Pack inline data and compact segments periodically until cancelled."""
         while True:
             await next_beat(_PERIOD_S)
             try:
@@ -62,7 +62,7 @@ class Repacker:
                 if not self._courtesy.gives_way(_PERIOD_S):
                     await self._compact()
             except (NoSpace, BrickFault):
-                # Nothing was changed; what is to be done is found again by the next plan.
+                # Nothing was changed, and the next plan finds the same work again.
                 continue
 
     async def _inline(self) -> None:
@@ -80,7 +80,7 @@ class Repacker:
             await self.perform(plan)
             waiting -= plan.bytes
             if waiting <= 0:
-                return  # what has come since would make a tiny segment, and so would what comes during that
+                return  # stop here, or newly arriving data would produce a series of tiny segments
 
     async def _compact(self) -> None:
         planning = planning_compaction(self._metadata.state, self._position, self._segments.protection)
@@ -88,18 +88,18 @@ class Repacker:
         if not (plan.moves or following):
             self._courtesy.caught_up()
         moved = 0
-        with suppress(NoSpace):  # for the margin of these bytes, perhaps
+        with suppress(NoSpace):  # too few bricks may have space to keep this data's redundancy
             moved = await self.perform(plan) if plan.moves else 0
-        # What cannot be moved must not hold up what is behind it: the next round tries again.
+        # Skip past data that cannot be moved so that it does not block the rest; the next cycle retries it.
         self._position = following if moved else max((m.extent.segment for m in plan.moves), default=following)
 
     async def perform(self, plan: RepackPlan) -> int:
-        """Copy a plan's bytes into a new segment and point the extents there; says how many moved.
+        """Copy a plan's data into a new segment, repoint the extents, and return how many moved.
 
-        What changed meanwhile stays where it is, and so does what cannot be read, of which scrub and fsck tell.
+        Extents that changed concurrently stay where they are. So do unreadable ones, which scrub and fsck report.
 
         Raises:
-            NoSpace, BrickFault: nothing changed.
+            NoSpace, BrickFault: nothing was changed.
         """
         buffer = new_buffer(plan.bytes)
         position = 0
@@ -120,7 +120,7 @@ class Repacker:
         return done.value
 
     def _margin(self, plan: RepackPlan) -> int:
-        """How many bricks the safest of these bytes may lose now, and is meant to: moving them must not lessen that."""
+        """Return the redundancy to preserve: the best among the source segments, capped at the plan's parity."""
         numbers = {move.extent.segment for move in plan.moves if not move.extent.inline}
         here = self._segments.bricks
         sources = filter(None, map(self._metadata.state.find_segment, numbers))
@@ -128,7 +128,7 @@ class Repacker:
         return min(plan.protection.m, max([0, *margins]))
 
     async def _readable(self, run: list[Move]) -> list[tuple[Move, Buffer]]:
-        """Those of a run that can be read, with their bytes: damage in one, or between two, keeps no other there."""
+        """Return the readable moves of a run with their data. Damage in or between them blocks no others."""
         first, last = run[0].extent, run[-1].extent
         if first.inline:
             return [(run[0], first.data)]
@@ -141,5 +141,5 @@ class Repacker:
     async def _read(self, number: SegmentId, at: int, length: int) -> Buffer:
         segment = self._metadata.state.find_segment(number)
         if segment is None:
-            return bytes(length)  # it was freed since the plan was made: the relocations are void
+            return bytes(length)  # freed since planning, so the relocations have no effect
         return await self._segments.read(segment, at, length)

@@ -1,8 +1,8 @@
-"""Read every shard of every segment within so many days, so that damage is found while it can be mended.
+"""Scrub: reading every shard within a set period, so that damage is found while it can be repaired.
 
-Rules: the pace follows from the bytes and the time that are left, so nothing is held up; what is found is handed to
-the healer and not mended here. How far it is survives a restart. A pass ends with what bricks hold beside
-shards: mirrors of the metadata, and superblocks. What the metadata say is fsck's.
+The pace is derived from the remaining bytes and time, to minimize the impact on other work. Damage is reported to the
+healer, not repaired here. Progress survives a restart. A pass ends by verifying the metadata mirrors and superblocks on
+the bricks. Checking the metadata's consistency is left to fsck.
 """
 
 from collections.abc import Awaitable, Callable
@@ -26,40 +26,40 @@ from dwd.wire.admin import Progress
 
 DAY_S: Final = 86_400.0
 _BEGINNING: Final = SegmentId(0)
-_AIM: Final = 0.9  # of the period: a pass is to be done by then, and the next begins
+_AIM: Final = 0.9  # fraction of the period after which a pass should be done and the next one starts
 _NOTE_S: Final = 60.0
 _NOTE_SEGMENTS: Final = 1000
 _CHUNK: Final = 64  # rows
-_PAUSE_S: Final = 3600.0  # at most between two segments, and two counts of what is left
+_PAUSE_S: Final = 3600.0  # maximum interval between two segments, and between recounts of the remaining bytes
 _SHOW_S: Final = 0.5
-_HURRIED_AT_ONCE: Final = 4  # segments read at a time by a pass that somebody asked for
+_HURRIED_AT_ONCE: Final = 4  # segments read concurrently by a manually started pass
 
 
 @attrs.frozen
 class ScrubStatus:
-    """The pass under way, or the last one."""
+    """The status of the current or last scrub pass."""
 
     running: bool
-    hurried: bool  # somebody asked for it: it takes the whole budget
+    hurried: bool  # started manually, and so uses the whole budget
     started: int  # ns since 1970; 0: never
     finished: int  # ns since 1970; 0: not yet
     segments: int
     bytes: int
     damaged: int  # shards, mirrors and superblocks
-    unread: int  # shards whose bricks were away, since this node is at it
+    unread: int  # shards skipped on offline bricks since this node took over the pass
     bytes_left: int
-    deadline: int  # ns since 1970: every byte is to be read by then
-    margin_s: float  # how far ahead of it the pass would end at the pace of now
+    deadline: int  # ns since 1970; all data must be read by then
+    margin_s: float  # seconds by which the pass would beat the deadline at its current pace
 
     @property
     def bytes_total(self) -> int:
-        """Of the whole pass."""
+        """The size of the whole pass in bytes."""
         return self.bytes + self.bytes_left
 
 
 @attrs.define
 class _Pass:
-    """One walk over all segments."""
+    """The progress of one pass over all segments."""
 
     started: int
     cursor: SegmentId = _BEGINNING
@@ -70,12 +70,12 @@ class _Pass:
     unread: int = 0
 
     def note(self) -> NoteScrub:
-        """The same, for the log."""
+        """Return the command that records this progress."""
         return NoteScrub(self.started, self.cursor, self.finished, self.segments, self.bytes, self.damaged)
 
 
 class Scrubber:
-    """One task that walks the segments in the order of their ids."""
+    """The task that verifies the segments in id order."""
 
     def __init__(
         self,
@@ -93,25 +93,26 @@ class Scrubber:
         self._pacer = pacer
         self._clock = clock
         self._period_s = period_s
-        self.at_the_end: list[Callable[[], Awaitable[int]]] = []  # each scrubs what is no shard; how much was damaged
+        # scrubs of non-shard data; each returns its damage count
+        self.at_the_end: list[Callable[[], Awaitable[int]]] = []
         self._pass = _load(metadata.state.scrub())
         self._bytes_left = 0
         self._counted: _Pass | None = None
         self._counted_at = float("-inf")
         self._hurried = False
         self._wake = trio.Event()
-        self._stepped = trio.Event()  # replaced after each step: who waits looks again
+        self._stepped = trio.Event()  # set and replaced after each step
         self._noted = (trio.current_time(), self._pass.segments)
 
     def start(self) -> None:
-        """Begin a whole pass now, as fast as the budget allows. One that is hurried already goes on."""
+        """Start a full pass now, as fast as the budget allows, unless such a pass is already running."""
         if not self._hurried:
             self._hurried = True
             self._pass = _Pass(self._clock.now_ns())
             self._wake.set()
 
     async def wait(self, show: Callable[[Progress], None]) -> ScrubStatus:
-        """Until the pass that start() began is done."""
+        """Wait until the pass begun by `start` has finished."""
         while self._hurried:
             with trio.move_on_after(_SHOW_S):
                 await self._stepped.wait()
@@ -120,7 +121,7 @@ class Scrubber:
         return self.status()
 
     async def run(self) -> None:
-        """Scrub for ever, one pass after the other; begun anew, it goes on where the records say that it is."""
+        """Run scrub passes until cancelled, resuming from the recorded position."""
         if not self._hurried:
             self._pass = _load(self._metadata.state.scrub())
         while True:
@@ -140,7 +141,7 @@ class Scrubber:
         return _AIM * self._period_s - self._age_s()
 
     def _age_s(self) -> float:
-        """Of the pass; a clock that was set back makes none older than it is."""
+        """Return the age of the pass in seconds; never negative, even if the clock was set back."""
         return max(0.0, (self._clock.now_ns() - self._pass.started) / NS_PER_S)
 
     async def _pause(self, seconds: float) -> None:
@@ -149,7 +150,7 @@ class Scrubber:
             await self._wake.wait()
 
     async def count(self) -> None:
-        """Count the bytes that are left, some rows at a time."""
+        """Count the bytes left to scrub, yielding between chunks."""
         self._counted, self._counted_at = self._pass, trio.current_time()
         left, cursor = 0, self._pass.cursor
         while chunk := self._after(cursor):
@@ -164,7 +165,7 @@ class Scrubber:
         return [records.SEGMENT.decode(raw) for _, raw in found]
 
     async def step(self) -> None:
-        """Read the next segments, at the pace; at the end of all, finish the pass."""
+        """Verify the next segments at the required pace, or finish the pass if none remain."""
         current = self._pass
         chunk = self._after(current.cursor, _HURRIED_AT_ONCE if self._hurried else 1)
         if chunk:
@@ -185,7 +186,7 @@ class Scrubber:
 
     async def _read(self, current: _Pass, segment: Segment) -> None:
         here = self._segments.bricks
-        problems = await self._segments.verify(segment)  # which tells the healer
+        problems = await self._segments.verify(segment)  # also reports damage to the healer
         now = self._metadata.state.find_segment(segment.id)
         unread = sum(segment.bricks[index] not in here for index, _ in problems)
         if now is not None and now.bricks == segment.bricks:
@@ -197,18 +198,18 @@ class Scrubber:
         self._bytes_left = max(0, self._bytes_left - _bytes_on_bricks(segment))
 
     async def _pace(self, chunk: list[Segment]) -> None:
-        """Wait for the turn of these."""
+        """Wait until the pace and the budget allow these segments to be read."""
         length = sum(map(_bytes_on_bricks, chunk))
         if not self._hurried:
             await self._pause(length / max(length / _PAUSE_S, self._bytes_per_s()))
         await self._pacer.spend(length, sum(s.protection.width for s in chunk))
 
     def _bytes_per_s(self) -> float:
-        """The pace that is needed."""
+        """Return the rate needed to finish the pass on time."""
         return self._bytes_left / max(1.0, _AIM * self._period_s - self._age_s())
 
     async def _note(self) -> None:
-        """Keep how far it is: rarely, for what is lost by a crash is read once more."""
+        """Record progress in the log. This is infrequent, because a crash only causes some rereading."""
         at, segments = self._noted
         now = trio.current_time()
         due = now - at >= _NOTE_S or self._pass.segments - segments >= _NOTE_SEGMENTS or self._pass.finished
@@ -217,7 +218,7 @@ class Scrubber:
             await self._metadata.perform(self._pass.note())
 
     def status(self) -> ScrubStatus:
-        """An immutable snapshot."""
+        """Return the current scrub status."""
         current = self._pass
         deadline = current.started + round(self._period_s * NS_PER_S)
         return ScrubStatus(
@@ -235,7 +236,7 @@ class Scrubber:
         )
 
     def _margin_s(self) -> float:
-        """Before the deadline, when what is left is read as fast as the pass was until now."""
+        """Return the seconds to spare before the deadline at the pass's average rate so far."""
         current, age = self._pass, self._age_s()
         if current.finished:
             return self._period_s - (current.finished - current.started) / NS_PER_S
