@@ -1,1 +1,1 @@
-"""What regions decide about each other: pure, without I/O, clock or randomness."""
+"""Pure geo-replication logic, with no I/O, clock or randomness."""

@@ -1,8 +1,10 @@
-"""In how many regions a change has to be before it is acknowledged: levels Quorum and Strong, as numbers.
+"""Write quorum arithmetic: how many regions must hold a change at levels Quorum and Strong.
 
-Rules: most regions have the command, witnesses too; so whoever has the votes of most regions later finds it with one
-of them. Bytes are in no witness: so as many regions with data must have these, or all of them if there are not so many.
-What is counted is how far a region has the home's outbox: it has all before that, too.
+A majority of regions, including witnesses, must hold the command, so that any later majority of voters includes a
+region that has it. Witnesses store no file data, so the same number of data regions must hold the command's data, or
+all data regions if there are fewer than that.
+
+Progress is a position in the primary region's outbox. A region that has one entry also has all earlier entries.
 """
 
 from collections.abc import Collection
@@ -11,16 +13,18 @@ from dwd.model.ids import LogIndex
 
 
 def majority(regions: int) -> int:
-    """More than half."""
+    """Return the smallest number that is more than half of `regions`."""
     return regions // 2 + 1
 
 
 def is_kept(
     index: LogIndex, with_bytes: LogIndex, data: Collection[LogIndex], witnesses: Collection[LogIndex], *, strong: bool
 ) -> bool:
-    """Whether a command is in enough regions; the home, which has it, is not among these.
+    """Return whether enough regions hold the command at `index` for it to be acknowledged.
 
-    `with_bytes`: the last command up to `index` whose bytes it needs. `strong`: all regions count.
+    `data` and `witnesses` are the acknowledged indexes of the other regions; the primary region is counted implicitly.
+    `with_bytes` is the last command up to `index` whose file data is required. With `strong`, every region must hold
+    the command.
     """
     every = (*data, *witnesses)
     if strong:

@@ -1,4 +1,4 @@
-"""How far another region is ahead, and how well it answers: figures for those who ask. Times are seconds."""
+"""Replication lag and link quality statistics for a remote region. Times are in seconds."""
 
 from collections import deque
 from typing import Final
@@ -7,88 +7,88 @@ import attrs
 
 from dwd.model.ids import LogIndex
 
-_ANSWERS_MAX: Final = 4096  # drop the oldest: then more is said to lag than does
-_PROBES_MAX: Final = 20  # drop the oldest
+_ANSWERS_MAX: Final = 4096  # drops the oldest when full, which overestimates the lag
+_PROBES_MAX: Final = 20  # drops the oldest when full
 
 
 @attrs.define
 class Staleness:
-    """Since when we may lack something of a region, by our own clock alone."""
+    """The time since which changes from a remote region may be missing, measured by the local clock only."""
 
     since: float
     _complete: deque[tuple[LogIndex, float]] = attrs.field(factory=lambda: deque(maxlen=_ANSWERS_MAX))
 
     def told(self, upto: LogIndex, now: float) -> None:
-        """It has said that it has nothing behind this index."""
+        """Record that the remote region reported having no entries after `upto`."""
         self._complete.append((upto, now))
 
     def reached(self, cursor: LogIndex) -> None:
-        """All up to here is in our state."""
+        """Record that all entries up to `cursor` have been applied locally."""
         while self._complete and self._complete[0][0] <= cursor:
             self.since = max(self.since, self._complete.popleft()[1])
 
 
 @attrs.define
 class Arrivals:
-    """The changes that came from a region, and how many of them within the target."""
+    """Counts of the changes received from a region, and of those that arrived within the lag target."""
 
     target_s: float
     count: int = 0
     in_time: int = 0
 
     def note(self, seconds: float) -> None:
-        """One has come, so long after it was made."""
+        """Record a change that arrived `seconds` after it was made."""
         self.count += 1
         self.in_time += seconds <= self.target_s
 
     @property
     def share(self) -> float | None:
-        """Of those in time; None: none has come."""
+        """The fraction of changes that arrived within the target, or None if none has arrived."""
         return self.in_time / self.count if self.count else None
 
 
 @attrs.define
 class Load:
-    """The bytes of one whole sync."""
+    """The progress of one full resync, in bytes."""
 
-    estimated: int  # by who sends them
+    estimated: int  # estimated by the source region
     asked: int = 0
     come: int = 0
 
     @property
     def left(self) -> int:
-        """About so many have not come; no fewer than are on their way."""
+        """The estimated number of bytes still to arrive, which is at least the number in flight."""
         return max(self.estimated, self.asked) - self.come
 
 
 @attrs.define
 class Probes:
-    """The last questions to a region that are answered at once."""
+    """Results of the most recent probes of a remote region. A probe is a request that is answered immediately."""
 
-    is_one_way: bool = False  # it has reached us between our last two tries to reach it, both in vain
-    is_shut_out: bool = False  # it has said that it does not know us, and has answered nothing since
-    coming: tuple[LogIndex, int] | None = None  # what it said last of a whole sync that it takes, as in AskRegions
-    used: int | None = None  # bytes of files that it had at its last answer
-    _has_called: bool = False  # since the last
+    is_one_way: bool = False  # the last two probes failed, but the region reached us between them
+    is_shut_out: bool = False  # the region rejected us as unknown and has not replied since
+    coming: tuple[LogIndex, int] | None = None  # its last reported full resync progress, as in AskRegions
+    used: int | None = None  # bytes of file data that it reported in its last reply
+    _has_called: bool = False  # since the last probe
     _took: deque[float | None] = attrs.field(factory=lambda: deque(maxlen=_PROBES_MAX))
 
     def note(self, seconds: float | None) -> None:
-        """How long one took; None: it was not answered."""
+        """Record the round-trip time of a probe, or None if there was no reply."""
         self.is_one_way = self._has_called and seconds is None and list(self._took)[-1:] == [None]
         self.is_shut_out = self.is_shut_out and seconds is None
         self._has_called = False
         self._took.append(seconds)
 
     def called(self) -> None:
-        """It has asked us."""
+        """Record an incoming request from the region."""
         self._has_called = True
 
     @property
     def round_trip_s(self) -> float:
-        """The least, for others waited for more than the link; 0: not known."""
+        """The minimum round-trip time, or 0 if unknown. Longer samples include delays other than the link."""
         return min((one for one in self._took if one is not None), default=0.0)
 
     @property
     def loss(self) -> float:
-        """The share that was not answered."""
+        """The fraction of probes that got no reply."""
         return self._took.count(None) / max(1, len(self._took))

@@ -1,12 +1,15 @@
-"""What a region does next to have the outbox of another: rows in order, bytes side by side, logged in order again.
+"""Planner for fetching a remote region's outbox.
 
-Rules: the cursor is what our state says (RegionRecord.applied), and nothing else counts. So whatever is lost, doubled
-or late, and wherever a crash comes, at worst something is fetched twice; nothing is logged twice or out of order, and
-no command before its bytes are here. What is on its way is bounded, in rows and in bytes. Times are seconds.
+Entries are requested in order, their file data is fetched concurrently, and they are logged in order.
 
-Where somebody waits for us, several questions wait there, so that a change leaves at once (ADR 26). They are of one
-stream: each is answered with what follows the answer before. If one fails, another stream begins. Likewise while much
-is left to come (ADR 28).
+The only cursor is the one in the replicated state (`RegionRecord.applied`). After a lost, duplicated or delayed
+message, or a crash at any point, something may at worst be fetched twice. Nothing is logged twice or out of order, and
+no command is logged before its data is stored locally. Work in flight is limited in both entries and bytes. Times are
+in seconds.
+
+When writers wait for this region's acknowledgment, several long-poll requests are kept pending at the source, so that a
+change is sent immediately (ADR 26). The requests form one stream, in which each reply continues from the previous one.
+If a request fails, a new stream starts. Requests are also pipelined while there is a large backlog (ADR 28).
 """
 
 from collections import deque
@@ -20,29 +23,29 @@ from dwd.model.ids import LogIndex
 from dwd.model.units import MIB
 from dwd.namespace.commands import Shipped, StoreData
 
-ROWS_MAX: Final = 4096  # wait: no more is asked for while so many are not logged
-ASKS_MAX: Final = 16  # wait: questions under way at once, whatever the other side allows
-ASKS_BEHIND: Final = 4  # of these while much is left: so many full answers fill 50 MiB a second over 80 ms
-FETCHES_MAX: Final = 32  # wait: segments on their way at once
-FETCH_BYTES_MAX: Final = 32 * MIB  # wait: of these
-LOG_ROWS_MAX: Final = 512  # of one command; the next takes the rest
-LOG_BYTES_MAX: Final = 1 * MIB  # likewise: a command must fit in an append of the log
-REST_S_MIN: Final = 0.1  # after the first failure; twice as long after each that follows
+ROWS_MAX: Final = 4096  # backpressure: no more requests while this many entries are unlogged
+ASKS_MAX: Final = 16  # backpressure: concurrent requests, even if the source allows more
+ASKS_BEHIND: Final = 4  # concurrent requests during a backlog: enough for 50 MiB/s at 80 ms round trip
+FETCHES_MAX: Final = 32  # backpressure: concurrent segment fetches
+FETCH_BYTES_MAX: Final = 32 * MIB  # backpressure: total size of those segments
+LOG_ROWS_MAX: Final = 512  # entries per log command; the rest go into the next one
+LOG_BYTES_MAX: Final = 1 * MIB  # bytes per log command, which must fit in one log append
+REST_S_MIN: Final = 0.1  # backoff after the first failure; doubles with each further failure
 REST_S_MAX: Final = 5.0
-_ROW_BYTES: Final = 256  # counted for each command, and for each range or inline piece
+_ROW_BYTES: Final = 256  # estimated size of each command, range or inline piece
 
 
 @attrs.frozen
 class Ask:
-    """Ask for rows behind `after`: the answer comes when there are some."""
+    """Effect: request the entries after `after`. The source replies as soon as there are any."""
 
     after: LogIndex
-    stream: int = 0  # how many there were before
+    stream: int = 0  # number of earlier streams
 
 
 @attrs.frozen
 class Page:
-    """An answer: all that follows `after`, up to `upto`."""
+    """A reply containing all entries after `after`, up to `upto`."""
 
     after: LogIndex
     entries: Sequence[Shipped]
@@ -51,25 +54,25 @@ class Page:
 
 @attrs.frozen
 class Fetch:
-    """Have the bytes of a command here, durably."""
+    """Effect: fetch a command's file data and store it durably in this region."""
 
     entry: Shipped
 
 
 @attrs.frozen
 class Log:
-    """Log these, whose bytes are here."""
+    """Effect: log these entries, whose file data is already stored locally."""
 
     after: LogIndex
     entries: tuple[Shipped, ...]
-    upto: LogIndex  # where the cursor is then
+    upto: LogIndex  # the cursor afterward
 
 
 Effect: TypeAlias = Ask | Fetch | Log
 
 
 class _Bytes(Enum):
-    """Where the bytes of a command are; one without any has them here."""
+    """The fetch state of a command's file data. A command without data is HERE."""
 
     THERE = auto()
     COMING = auto()
@@ -79,31 +82,32 @@ class _Bytes(Enum):
 @attrs.define(eq=False)
 class _Row:
     upto: LogIndex
-    entry: Shipped | None  # None: there is none up to here
+    entry: Shipped | None  # None: advances the cursor over a range without entries
     bytes: _Bytes = _Bytes.HERE
 
     @property
     def size(self) -> int:
-        """Of its bytes."""
+        """The size of the entry's segment in bytes, or 0 if it has none."""
         return 0 if self.entry is None else bytes_of(self.entry)
 
 
 class Pull:
-    """One other region, from one look at our state on until that says something unexpected."""
+    """Fetch planner for one remote region, valid until the replicated cursor changes unexpectedly."""
 
     def __init__(self, cursor: LogIndex, *, without_bytes: bool = False, until: LogIndex | None = None) -> None:
-        """`without_bytes`: only commands are wanted, by a witness.
+        """Start fetching after `cursor`.
 
-        `until`: a whole sync brings all up to there but the changes of active-active realms; only these are wanted.
+        With `without_bytes`, only commands are fetched, as a witness requires. `until` is the index that a full resync
+        covers. The resync omits changes to active-active realms, so only those are fetched, up to that index.
         """
         self.until = until
         self.cursor = cursor
         self._without_bytes = without_bytes
-        self.is_over = False  # begin another, from what the state says
-        self.rest_s = 0.0  # to be waited before anything else is begun: something failed
+        self.is_over = False  # the caller must start a new planner from the replicated state
+        self.rest_s = 0.0  # backoff to wait after a failure before starting anything else
         self._rows: deque[_Row] = deque()
         self._asked: list[Ask] = []
-        self._early: dict[LogIndex, Page] = {}  # answers that have overtaken another, by where they begin
+        self._early: dict[LogIndex, Page] = {}  # replies received out of order, by start index
         self._stream = 0
         self._window = 1
         self._logging = False
@@ -111,22 +115,23 @@ class Pull:
 
     @property
     def unlogged(self) -> Iterator[Shipped]:
-        """What has come, and is not in our state yet."""
+        """The entries that have been received but not yet applied."""
         return (row.entry for row in self._rows if row.entry is not None)
 
     @property
     def last(self) -> LogIndex:
-        """How far it has come without a gap."""
+        """The highest index received without a gap."""
         return self._rows[-1].upto if self._rows else self.cursor
 
     def awaits(self, ask: Ask) -> bool:
-        """Whether the answer to a question counts."""
+        """Return whether a reply to `ask` is still expected."""
         return ask in self._asked
 
     def next(self, waits: Callable[[Shipped], bool] = lambda _: False) -> list[Effect]:
-        """What is to be begun now. Each is answered, once, by one of the methods below.
+        """Return the effects to start now.
 
-        `waits`: whether something of a third region has to be here before a command.
+        The caller must report the result of each effect exactly once, through `fed`, `fetched`, `logged` or `failed`.
+        `waits` tells whether a command depends on a change from a third region that has not arrived yet.
         """
         if self.is_over or self.rest_s:
             return []
@@ -154,7 +159,7 @@ class Pull:
             yield Fetch(row.entry)
 
     def fed(self, ask: Ask, page: Page, window: int = 1) -> None:
-        """An answer, and how many questions may wait there; one to what is not asked for is passed over."""
+        """Handle a reply, ignoring it if unexpected. `window` is how many pending requests the source allows."""
         if not self.awaits(ask):
             return
         self._asked.remove(ask)
@@ -165,7 +170,7 @@ class Pull:
             self._early[page.after] = page
         while self._early and min(self._early) <= self.last:
             self._take(self._early.pop(min(self._early)))
-        if self._early and not self._asked:  # what lies between will not come
+        if self._early and not self._asked:  # the gap will never be filled
             self._begin_stream()
 
     def _begin_stream(self) -> None:
@@ -184,7 +189,7 @@ class Pull:
             self._rows.append(_Row(upto, None))
 
     def fetched(self, index: LogIndex) -> None:
-        """The bytes of a command are here."""
+        """Record that the file data of the command at `index` is stored locally."""
         row = self._coming(index)
         if row is not None:
             row.bytes, self._failures = _Bytes.HERE, 0
@@ -193,9 +198,9 @@ class Pull:
         return next((row for row in self._rows if row.upto == index and row.bytes is _Bytes.COMING), None)
 
     def logged(self, upto: LogIndex, cursor: LogIndex) -> None:
-        """What was to be logged is, or is void, or was refused: our state is at `cursor` now."""
+        """Record that a `Log` effect was applied, had no effect or was refused, leaving the state at `cursor`."""
         self._logging = False
-        if cursor != upto:  # another leader was quicker, or somebody began a whole sync
+        if cursor != upto:  # another leader got there first, or a full resync has started
             self.is_over = True
             return
         while self._rows and self._rows[0].upto <= cursor:
@@ -204,7 +209,7 @@ class Pull:
         self.is_over |= cursor == self.until
 
     def failed(self, effect: Ask | Fetch) -> None:
-        """It could not be done: it is tried again after a rest, which is longer each time."""
+        """Record a failed effect, which is retried with exponential backoff."""
         if isinstance(effect, Ask):
             if not self.awaits(effect):
                 return
@@ -213,34 +218,34 @@ class Pull:
             row = self._coming(effect.entry.index)
             if row is not None:
                 row.bytes = _Bytes.THERE
-        if not self.rest_s:  # what else was on its way fails with it, and is one failure
+        if not self.rest_s:  # concurrent failures count as one
             self.rest_s = min(REST_S_MIN * 2**self._failures, REST_S_MAX)
             self._failures = min(self._failures + 1, 16)
 
     def rested(self) -> None:
-        """`rest_s` is over."""
+        """Record that the backoff `rest_s` has elapsed."""
         self.rest_s = 0.0
 
 
 def bytes_of(entry: Shipped) -> int:
-    """Of the segment that a command names; 0: none."""
+    """Return the length of the segment that a command references, or 0 if there is none."""
     operation = entry.operation
     return operation.segment.length if isinstance(operation, StoreData) and operation.segment is not None else 0
 
 
 def _ready(rows: Iterable[_Row], waits: Callable[[Shipped], bool]) -> Iterator[_Row]:
-    """Those at the front whose bytes are here, and all else that they need."""
+    """Yield the leading rows whose file data and other dependencies are available."""
     for row in rows:
         if row.bytes is not _Bytes.HERE:
             return
         if row.entry is not None and waits(row.entry):
-            yield _Row(LogIndex(row.upto - 1), None)  # what it waits for may have seen so far, and wait for that
+            yield _Row(LogIndex(row.upto - 1), None)  # the dependency may itself wait for this position
             return
         yield row
 
 
 def _at_once(rows: Iterable[_Row]) -> Iterator[_Row]:
-    """As many as one command takes."""
+    """Yield as many rows as fit in one log command."""
     left = LOG_BYTES_MAX
     for count, row in enumerate(rows):
         size = 0 if row.entry is None else _weight(row.entry)
@@ -251,7 +256,7 @@ def _at_once(rows: Iterable[_Row]) -> Iterator[_Row]:
 
 
 def _weight(entry: Shipped) -> int:
-    """About how many bytes it is in the log."""
+    """Estimate the entry's size in the log, in bytes."""
     operation = entry.operation
     if not isinstance(operation, StoreData):
         return 4 * _ROW_BYTES + len(getattr(operation, "value", b"")) + len(getattr(operation, "target", b""))

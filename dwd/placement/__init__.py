@@ -1,4 +1,4 @@
-"""Pure planners over bricks: which of them take a segment's shards, and how much room that leaves (D8).
+"""Pure planners for shard placement, repair, rebalancing and capacity.
 
-The segment record names the bricks that were chosen, so these rules may improve without moving any data.
+Each segment record lists the bricks that were chosen, so the placement rules can change without moving any data.
 """

@@ -1,8 +1,8 @@
-"""Move shards so that bricks hold what their weights say, or so that a brick holds nothing.
+"""Planning of shard moves that rebalance bricks by weight or drain them.
 
-Rules: no byte is moved that need not be: only what a brick has above its fair share leaves it, and only bricks
-below theirs take it. No move brings a segment's shards closer together than the domain rule allows. A plan is
-bounded: perform it, count again, and plan again until there is nothing to move.
+Data movement is minimal: a brick gives up only what exceeds its fair share, and only bricks below their share receive
+it. No move violates the failure domain rule. A plan has a limited size, so the caller executes it, recounts and plans
+again until nothing is left to move.
 """
 
 from collections import Counter
@@ -18,52 +18,52 @@ from dwd.placement.rendezvous import Candidate, Chooser
 from dwd.placement.shares import fair_shares
 from dwd.placement.takers import Takers
 
-_EXAMPLES_MAX = 16  # segments named in a refusal
+_EXAMPLES_MAX = 16  # segments listed in a refusal
 
 
 @attrs.frozen
 class Move:
-    """Shards of one segment that are to be on other bricks."""
+    """A move of some of one segment's shards to other bricks."""
 
     segment: Segment
-    new: tuple[BrickId, ...]  # all its bricks, once that is done
+    new: tuple[BrickId, ...]  # all of the segment's bricks after the move
 
     @property
     def shards(self) -> list[tuple[ShardIndex, BrickId, BrickId]]:
-        """Which, from where, to where."""
+        """The index, source brick and target brick of each shard that moves."""
         pairs = enumerate(zip(self.segment.bricks, self.new, strict=True))
         return [(ShardIndex(i), old, new) for i, (old, new) in pairs if old != new]
 
     @property
     def bytes(self) -> int:
-        """To be copied."""
+        """The number of bytes to copy."""
         return len(self.shards) * shard_bytes(self.segment)
 
 
 @attrs.frozen
 class MovePlan:
-    """What to move now."""
+    """One batch of shard moves."""
 
     moves: tuple[Move, ...]
-    bytes: int  # that these moves copy
-    least: int  # that any plan must move to reach the goal
-    left: int  # bytes that stay to be moved: the plan was full, or nobody may take them
+    bytes: int  # bytes that these moves copy
+    least: int  # minimum bytes that any plan must move to reach the goal
+    left: int  # bytes left to move, because the plan was full or no brick can take them
 
 
 @attrs.frozen
 class Shortfall:
-    """Why bricks cannot be emptied: what would fall below its protection."""
+    """The reason why bricks cannot be drained: the data that would fall below its protection."""
 
     segments: int
-    bytes: int  # of files
+    bytes: int  # bytes of file data
     examples: tuple[SegmentId, ...]
     reason: str
 
 
 def plan_balance(segments: Iterable[Segment], held: Holdings, candidates: Iterable[Candidate], bound: int) -> MovePlan:
-    """Moves of at most `bound` segments from bricks above their fair share to bricks below it.
+    """Plan moves of at most `bound` segments from bricks above their fair share to bricks below it.
 
-    Candidates of weight 0 neither give nor take here.
+    Candidates with weight 0 are neither sources nor targets.
     """
     known = list(candidates)
     ledger = _Ledger(held, _fair_bytes(known, held))
@@ -84,7 +84,7 @@ def plan_balance(segments: Iterable[Segment], held: Holdings, candidates: Iterab
 def plan_drain(
     segments: Iterable[Segment], leaving: Collection[BrickId], candidates: Iterable[Candidate], bound: int
 ) -> MovePlan:
-    """Moves of at most `bound` segments off the bricks that are leaving."""
+    """Plan moves of at most `bound` segments off the `leaving` bricks."""
     takers = Takers(_without(leaving, candidates))
     moves: list[Move] = []
     moved = least = 0
@@ -101,9 +101,9 @@ def plan_drain(
 
 
 def plan_spread(segments: Iterable[Segment], candidates: Iterable[Candidate]) -> list[Move]:
-    """Moves that end what the loss of one domain would make unreadable: more shards in it than its segment can lose.
+    """Plan moves for segments that have more shards in one failure domain than they can afford to lose.
 
-    That is what nodes and racks that are new leave of what was stored before them.
+    This affects segments that were written before new nodes or racks were added.
     """
     known = list(candidates)
     takers = Takers(known)
@@ -115,7 +115,7 @@ def plan_spread(segments: Iterable[Segment], candidates: Iterable[Candidate]) ->
 
 
 def _crowded(segment: Segment, domain: Mapping[BrickId, str], takers: Takers) -> list[int]:
-    """The shards that are too many where they are."""
+    """Return the indexes of the shards that exceed the limit of their failure domain."""
     limit = takers.chooser.limit(segment.protection.m)
     there: Counter[str] = Counter()
     crowded = []
@@ -130,7 +130,7 @@ def _crowded(segment: Segment, domain: Mapping[BrickId, str], takers: Takers) ->
 def drain_shortfall(
     segments: Iterable[Segment], leaving: Collection[BrickId], candidates: Iterable[Candidate]
 ) -> Shortfall | None:
-    """What would fall below its protection without these bricks; None: they can be emptied."""
+    """Return what would fall below its protection without these bricks, or None if they can be drained."""
     chooser = Chooser(_without(leaving, candidates))
     holds: dict[Protection, bool] = {}
     short: Counter[Protection] = Counter()
@@ -149,14 +149,14 @@ def drain_shortfall(
         return None
     named = ", ".join(f"{number} at {protection.name}" for protection, number in short.items())
     reason = (
-        f"{chooser.bricks} bricks in {chooser.domains} failure domains would be left, too few for {count} segments "
-        f"({named}) with {live} bytes of files: add bricks first, or choose a protection that fits"
+        f"only {chooser.bricks} bricks in {chooser.domains} failure domains would remain, too few for {count} "
+        f"segments ({named}) holding {live} bytes of file data: add bricks first, or choose a protection that fits"
     )
     return Shortfall(count, live, tuple(examples), reason)
 
 
 def _has_none_on(segment: Segment, leaving: Collection[BrickId]) -> bool:
-    """Whether a segment has nothing on these bricks."""
+    """Return whether the segment has no shard on these bricks."""
     return not any(brick in leaving for brick in segment.bricks)
 
 
@@ -165,7 +165,7 @@ def _without(leaving: Collection[BrickId], candidates: Iterable[Candidate]) -> l
 
 
 def _with_moved(segment: Segment, indices: Iterable[int], takers: Takers) -> tuple[BrickId, ...]:
-    """The segment's bricks with these shards elsewhere, where there is one that may take them."""
+    """Return the segment's bricks with the given shards reassigned wherever a target is available."""
     bricks = list(segment.bricks)
     for index in indices:
         others = [brick for i, brick in enumerate(bricks) if i != index]
@@ -174,10 +174,10 @@ def _with_moved(segment: Segment, indices: Iterable[int], takers: Takers) -> tup
 
 
 class _Ledger:
-    """What bricks have above their fair share (below 0: what they lack), and how many chances to change it are left.
+    """Each brick's excess over its fair share (negative for a deficit) and its remaining chances to fix it.
 
-    A pass over the segments meets each shard once: who has few chances left for much to give or take goes first,
-    or it would be left with segments that are of no use to it.
+    A pass over the segments visits each shard once. Bricks with a large imbalance and few remaining chances go first;
+    otherwise only segments that cannot help them would be left.
     """
 
     def __init__(self, held: Holdings, fair: Mapping[BrickId, float]) -> None:
@@ -188,26 +188,26 @@ class _Ledger:
         self.least = int(sum(excess for excess in self._excess.values() if excess > 0))
 
     def wants(self, brick: BrickId, size: int) -> bool:
-        """Whether it lacks as much."""
+        """Return whether the brick is at least `size` bytes below its share."""
         return self._excess[brick] <= -size
 
     def sated(self, brick: BrickId, size: int) -> float:
-        """By what it lacks of the segments that lie ahead and that it has no shard of."""
+        """Rank the brick by its deficit relative to the unvisited segments that have no shard on it."""
         return self._excess[brick] / max(size, self._one_ahead - self._ahead[brick])
 
     def give(self, brick: BrickId, size: int) -> None:
-        """It has so much more."""
+        """Add `size` bytes to the brick's usage."""
         self._excess[brick] += size
 
     def heavy(self, segment: Segment) -> list[int]:
-        """The shards that should leave their bricks, the most urgent first."""
+        """Return the indexes of the shards that should leave their bricks, most urgent first."""
         size = shard_bytes(segment)
         found = [i for i, brick in enumerate(segment.bricks) if self._excess.get(brick, 0) >= size]
         found.sort(key=lambda i: -self._excess[segment.bricks[i]] / max(size, self._ahead[segment.bricks[i]]))
         return found
 
     def pass_by(self, segment: Segment) -> None:
-        """It lies behind."""
+        """Mark the segment as visited."""
         size = shard_bytes(segment)
         self._one_ahead -= size
         for brick in segment.bricks:
@@ -215,7 +215,7 @@ class _Ledger:
 
 
 def _relieve(segment: Segment, ledger: _Ledger, takers: Takers) -> Move | None:
-    """Move what bricks above their share have of a segment, to such as are below."""
+    """Plan a move of the segment's shards from bricks above their share to bricks below it."""
     heavy = ledger.heavy(segment)
     move = Move(segment, _with_moved(segment, heavy, takers)) if heavy else None
     if move is None or not move.shards:
@@ -226,10 +226,10 @@ def _relieve(segment: Segment, ledger: _Ledger, takers: Takers) -> Move | None:
 
 
 def _fair_bytes(candidates: Sequence[Candidate], held: Holdings) -> dict[BrickId, float]:
-    """What each brick would hold if all were as the weights say, within the even spread over domains.
+    """Return the bytes that each brick would hold according to the weights, given an even spread over domains.
 
-    A brick has at most one shard of a segment, and a domain as many as the even spread gives it: nobody can hold more,
-    however heavy.
+    Regardless of weight, a brick holds at most one shard of a segment, and a domain at most as many as the even spread
+    allows.
     """
     inside: dict[str, list[Candidate]] = {}
     for candidate in candidates:

@@ -1,7 +1,7 @@
-"""How many bytes of files fit on a set of bricks: the true figures behind statfs.
+"""Usable capacity of a set of bricks, as reported by statfs.
 
-Rules: bricks on one device share its room; a brick takes at most one shard of a segment; a reserve on each
-device is never counted, so that a full volume can still log the removal of files.
+Bricks on the same device share its space, and a brick holds at most one shard of a segment. A reserve on each device is
+never counted, so that a full volume can still log file deletions.
 """
 
 from collections import Counter
@@ -14,46 +14,46 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.model.units import GIB, KIB
 
-RESERVE_BYTES_MAX: Final = 1 * GIB  # of a device: more would be wasted on a big one
-NEARLY_FULL: Final = 0.1  # a volume that has less of its room for files left
-_RESERVE_DIVISOR: Final = 20  # or a twentieth of a small device
-_SHARD_OVERHEAD_BYTES: Final = 8 * KIB  # the header page, and rounding to blocks of the file system
+RESERVE_BYTES_MAX: Final = 1 * GIB  # per device; more would be wasteful on a large one
+NEARLY_FULL: Final = 0.1  # a volume is nearly full when less than this fraction is free
+_RESERVE_DIVISOR: Final = 20  # a small device reserves one twentieth instead
+_SHARD_OVERHEAD_BYTES: Final = 8 * KIB  # header page plus rounding to file system blocks
 
 
 class Room(Protocol):
-    """What a brick says of its device (ports.BrickSpace)."""
+    """The space that a brick reports for its device (see `ports.BrickSpace`)."""
 
     @property
     def total(self) -> int:
-        """Bytes of the device."""
+        """The size of the device in bytes."""
 
     @property
     def free(self) -> int:
-        """Bytes that are free there."""
+        """The free space on the device in bytes."""
 
     @property
     def device(self) -> int:
-        """Bricks with the same device share its room."""
+        """The device id. Bricks on the same device share its space."""
 
 
 @attrs.frozen
 class Capacity:
-    """Bytes of files, at one protection."""
+    """Total and free space in bytes of file data, at a given protection."""
 
     total: int
     free: int
 
 
 def reserve_bytes(device_total: int) -> int:
-    """What a device of this size keeps back."""
+    """Return the bytes reserved on a device of this size."""
     return min(device_total // _RESERVE_DIVISOR, RESERVE_BYTES_MAX)
 
 
 def capacity(bricks: Sequence[Room], protection: Protection) -> Capacity:
-    """What the bricks could hold, and what they can still hold, in whole segments.
+    """Return the total and free capacity of the bricks, counted in whole segments.
 
-    With fewer bricks than the protection is wide, the shards that find no brick are counted as not
-    placed; with fewer than k, nothing can be stored.
+    If there are fewer bricks than the protection's width, the surplus shards count as unplaced. With fewer than k
+    bricks, nothing can be stored.
     """
     count = Counter(brick.device for brick in bricks)
     devices = {brick.device: brick for brick in bricks}
@@ -73,10 +73,10 @@ def capacity(bricks: Sequence[Room], protection: Protection) -> Capacity:
 
 
 def _segments(shards: dict[int, int], bricks: Counter[int], width: int) -> int:
-    """The most segments of `width` shards each, when a device has room for so many shards.
+    """Return the maximum number of `width`-shard segments that fit, given each device's capacity in shards.
 
-    A device takes at most one shard of each segment on each of its bricks. What the devices can take
-    of n segments grows slower than n, so the n that fit are a run from zero: bisect for its end.
+    A device holds at most one shard of each segment per brick. The number of shards that the devices can accept for n
+    segments grows no faster than n, so the feasible values form a range starting at zero, and bisection finds its end.
     """
     low, high = 0, sum(shards.values()) // width
     while low < high:

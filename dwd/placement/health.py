@@ -1,9 +1,9 @@
-"""Whether a brick can still be trusted: a state machine over the outcomes of its reads and writes.
+"""Brick health state machine, driven by the outcomes of reads and writes.
 
-Rules: pure; memory is bounded. A brick is suspected with evidence (errors, or far slower than its peers), is trusted
-again only after it did well for a while, and is ejected when it stays suspect: that is for good, so that a disk that
-comes and goes does not make the volume move its data to and fro. What says nothing about the brick is no failure:
-a single missing file, a full disk.
+The module is pure and uses bounded memory. A brick becomes suspected on evidence (errors, or latency far above that of
+its peers), becomes healthy again only after a period of good behavior, and is ejected if it stays suspected. Ejection
+is permanent, so that a flapping disk does not make the volume move data back and forth. Errors that say nothing about
+the brick's health, such as a single missing file or a full disk, do not count.
 """
 
 import errno
@@ -22,7 +22,7 @@ from dwd.model.ids import BrickId
 _BRICK_ERRNOS: Final = frozenset(
     {
         errno.EIO,
-        errno.EROFS,  # what the kernel makes of a file system that it found broken
+        errno.EROFS,  # the kernel remounts a corrupt file system read-only
         errno.ETIMEDOUT,
         errno.ENODEV,
         errno.ENXIO,
@@ -32,26 +32,26 @@ _BRICK_ERRNOS: Final = frozenset(
     }
 )
 
-ERRORS_SUSPECTED: Final = 3  # one may be a bad sector, and two a bad cable's moment
-ERRORS_WINDOW_S: Final = 60.0  # in which they count: a disk has a bad minute long before it has a bad day
-CALM_S: Final = 120.0  # without an error, to be trusted again: twice the window, so that it does not flap
-SUCCESSES_CALM: Final = 30  # in that time: silence proves nothing, and a probe each second gives twice as many
-SUSPECT_S_MAX: Final = 600.0  # suspected so long without a break: ejected. A reboot takes less
-RELAPSES_MAX: Final = 3  # suspected so often within an hour: ejected. A bad disk looks sound while nobody uses it
+ERRORS_SUSPECTED: Final = 3  # one error may be a bad sector, and two a brief cable glitch
+ERRORS_WINDOW_S: Final = 60.0  # window for counting errors; a failing disk produces them in bursts
+CALM_S: Final = 120.0  # error-free time needed to recover; twice the window, to avoid flapping
+SUCCESSES_CALM: Final = 30  # successes needed in that time, since idleness proves nothing; probes alone supply enough
+SUSPECT_S_MAX: Final = 600.0  # eject a brick suspected continuously for this long; a reboot takes less
+RELAPSES_MAX: Final = 3  # eject after this many suspicions in an hour; a bad disk looks healthy while unused
 RELAPSES_WINDOW_S: Final = 3600.0
-FRESH_S: Final = 60.0  # evidence older than this ejects nobody: a brick that nobody asks is not to blame
+FRESH_S: Final = 60.0  # older evidence does not cause ejection, so an idle brick is not penalized
 
-LATENCY_SHARE: Final = 1 / 32  # of the newest in the mean: it follows some 100 operations
-LATENCY_SAMPLES_LEAST: Final = 32  # before it says anything
-SLOW_FACTOR: Final = 8.0  # times its peers' median: below that are differences between sound disks
-CALM_FACTOR: Final = 4.0  # times, to be trusted again: half, so that it does not flap
-SLOW_S_LEAST: Final = 0.05  # faster than this is never slow, however fast the peers are
-SLOW_HOLD_S: Final = 10.0  # so long without a break: a burst of writes is over by then
-PEERS_LEAST: Final = 2  # with one peer nobody can tell which of the two is odd
+LATENCY_SHARE: Final = 1 / 32  # weight of the newest sample; the mean covers about 100 operations
+LATENCY_SAMPLES_LEAST: Final = 32  # samples needed before the mean is used
+SLOW_FACTOR: Final = 8.0  # multiple of the peers' median; healthy disks differ by less
+CALM_FACTOR: Final = 4.0  # multiple needed to recover; half of SLOW_FACTOR, to avoid flapping
+SLOW_S_LEAST: Final = 0.05  # latency below this is never slow, however fast the peers are
+SLOW_HOLD_S: Final = 10.0  # slowness must last this long, which outlasts a write burst
+PEERS_LEAST: Final = 2  # with a single peer, there is no telling which of the two is the outlier
 
 
 class Verdict(StrEnum):
-    """What a brick is taken for."""
+    """The health state of a brick."""
 
     HEALTHY = "healthy"
     SUSPECTED = "suspected"
@@ -60,7 +60,7 @@ class Verdict(StrEnum):
 
 @attrs.frozen
 class Health:
-    """A verdict, and why."""
+    """A health state, the time it was entered, and the evidence for it."""
 
     verdict: Verdict
     since: float
@@ -68,7 +68,7 @@ class Health:
 
 
 class BrickHealth:
-    """One brick. Times are seconds of one steady clock."""
+    """Health tracker for one brick. Times are seconds on a single monotonic clock."""
 
     def __init__(self, now: float) -> None:
         self._health = Health(Verdict.HEALTHY, now)
@@ -79,23 +79,23 @@ class BrickHealth:
         self._samples = 0
         self._mean = 0.0
         self._slow_since: float | None = None
-        self._slow_s = SLOW_S_LEAST  # what was slow at the last judgement
-        self._slow_began = -math.inf  # the last operation that took so long
+        self._slow_s = SLOW_S_LEAST  # slowness threshold at the last evaluation
+        self._slow_began = -math.inf  # start of the last operation above that threshold
         self._evidence_at = now
         self._calm_since = now
 
     @property
     def health(self) -> Health:
-        """As it was judged last."""
+        """The result of the last evaluation."""
         return self._health
 
     @property
     def latency(self) -> float | None:
-        """Seconds of an operation, the recent ones counting most; None: too few to tell."""
+        """The moving average of operation latency in seconds, or None if there are too few samples."""
         return self._mean if self._samples >= LATENCY_SAMPLES_LEAST else None
 
     def observe(self, now: float, seconds: float, failed: str | None) -> None:
-        """Take note of an operation's outcome. `failed` says what spoke against the brick."""
+        """Record an operation's outcome. `failed` describes the error, if it counts against the brick."""
         if failed is not None:
             self._errors.append(now)
             self._last_error = failed
@@ -110,7 +110,7 @@ class BrickHealth:
         self._mean += share * (seconds - self._mean)
 
     def judge(self, now: float, peers: float | None) -> Health:
-        """Come to a verdict, given the median latency of the brick's peers (None: nothing to compare with)."""
+        """Evaluate the brick's health, given the median latency of its peers (None if unavailable)."""
         self._watch_latency(now, peers)
         if self._health.verdict is Verdict.HEALTHY:
             evidence = self._errors_evidence(now) or self._latency_evidence(now, peers)
@@ -138,7 +138,7 @@ class BrickHealth:
             self._health = Health(Verdict.EJECTED, now, kept)
 
     def _watch_latency(self, now: float, peers: float | None) -> None:
-        """See whether the brick is slow now: hard to become, and then hard to lose."""
+        """Update whether the brick is currently slow, with hysteresis."""
         factor = SLOW_FACTOR if self._slow_since is None else CALM_FACTOR
         latency = self.latency
         self._slow_s = max(SLOW_S_LEAST, factor * (peers or 0.0))
@@ -157,7 +157,7 @@ class BrickHealth:
         if self._slow_since is None or peers is None or now - self._slow_since < SLOW_HOLD_S:
             return ""
         if self._slow_began < self._slow_since:
-            return ""  # slow once, and not since: this process may have stood still
+            return ""  # a single slow episode may mean that this process was stalled
         return (
             f"{self._mean * 1000:.0f} ms an operation for {now - self._slow_since:.0f} s, "
             f"and its peers need {peers * 1000:.1f} ms"
@@ -165,7 +165,7 @@ class BrickHealth:
 
 
 def peer_medians(latencies: Mapping[BrickId, float | None]) -> dict[BrickId, float | None]:
-    """For each brick the median latency of the others; None where too few of them have one."""
+    """Return, for each brick, the median latency of the others, or None if too few have a latency."""
     known = {brick: latency for brick, latency in latencies.items() if latency is not None}
     medians: dict[BrickId, float | None] = {}
     for brick in latencies:
@@ -175,7 +175,7 @@ def peer_medians(latencies: Mapping[BrickId, float | None]) -> dict[BrickId, flo
 
 
 def against(failure: DwError | None) -> str | None:
-    """What a failure says against the brick itself; None: nothing."""
+    """Return a description of the failure if it counts against the brick's health, otherwise None."""
     if not isinstance(failure, BrickFault) or isinstance(failure, ShardMissing):
         return None
     cause = failure.__cause__

@@ -1,4 +1,4 @@
-"""What segments cost on bricks: bytes of a shard, and what each brick holds by the records."""
+"""Brick space usage computed from segment records."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -12,19 +12,19 @@ from dwd.model.segment import Segment
 
 @attrs.frozen
 class Holdings:
-    """Bytes of shard files."""
+    """Bytes of shard files on each brick."""
 
     by_brick: Mapping[BrickId, int]
-    of_one: int  # a brick that had one shard of every segment would hold so many
+    of_one: int  # usage of a brick that holds one shard of every segment
 
 
 def shard_bytes(segment: Segment) -> int:
-    """Bytes of each shard's file."""
+    """Return the size in bytes of each of the segment's shard files."""
     return HEADER_BYTES + segment.protection.shard_length(segment.length)
 
 
 def holdings(segments: Iterable[Segment]) -> Holdings:
-    """Count what is on the bricks."""
+    """Sum the shard bytes that the segments occupy on each brick."""
     held: Counter[BrickId] = Counter()
     of_one = 0
     for segment in segments:

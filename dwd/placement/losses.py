@@ -1,7 +1,7 @@
-"""What would be if bricks were lost: which segments could not be read any more, and which would have nothing to spare.
+"""Impact analysis for brick loss: which segments would become unreadable or lose all redundancy.
 
-Rules: a shard that was never placed, or is known to be damaged, counts as lost already. Segments that miss nothing
-are not counted, whatever their mode: None has no margin on its best day.
+A shard that was never placed or is known to be damaged counts as already lost. Segments with no missing shards are
+never reported, because protection None has no redundancy even when intact.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -18,53 +18,53 @@ _NOTHING_BAD: Final[Mapping[SegmentId, Collection[ShardIndex]]] = {}
 
 
 class Fate(StrEnum):
-    """What becomes of a segment that misses shards."""
+    """The state of a segment that is missing shards."""
 
     UNREADABLE = "unreadable"
-    ZERO_MARGIN = "zero-margin"  # readable, and the next loss is its last
-    DEGRADED = "degraded"  # readable, and some shards may still be lost
+    ZERO_MARGIN = "zero-margin"  # readable, but one more loss makes it unreadable
+    DEGRADED = "degraded"  # readable, with some redundancy left
 
 
 @attrs.frozen
 class Tally:
-    """How much has one fate."""
+    """Totals for the segments in one state."""
 
     segments: int = 0
-    bytes: int = 0  # of files: what is live
+    bytes: int = 0  # live bytes of file data
 
     def plus(self, segment: Segment) -> "Tally":
-        """With one more."""
+        """Return the totals with `segment` added."""
         return Tally(self.segments + 1, self.bytes + segment.live)
 
 
 @attrs.frozen
 class Losses:
-    """The answer."""
+    """The result of a loss impact analysis."""
 
-    fates: Mapping[SegmentId, Fate]  # of those that miss something
+    fates: Mapping[SegmentId, Fate]  # only segments with missing shards
     tallies: Mapping[Fate, Tally]
-    rebuild_bytes: int  # of shards, to have all that is readable at full width again
+    rebuild_bytes: int  # shard bytes needed to restore all readable segments to full width
 
     def seconds_at(self, bytes_per_s: float) -> float:
-        """How long that takes."""
+        """Return the rebuild time in seconds at the given rate."""
         return self.rebuild_bytes / bytes_per_s
 
 
 def missing_shards(
     segment: Segment, gone: Collection[BrickId], bad: Collection[ShardIndex] = ()
 ) -> frozenset[ShardIndex]:
-    """The shards that a segment has not, when these bricks are gone and these shards are bad."""
+    """Return the shards that a segment is missing, given the `gone` bricks and the `bad` shards."""
     lost = (ShardIndex(i) for i, brick in enumerate(segment.bricks) if brick == NO_BRICK or brick in gone or i in bad)
     return frozenset(lost)
 
 
 def margin(segment: Segment, missing: Collection[ShardIndex]) -> int:
-    """How many more shards may be lost; below 0 the segment is lost."""
+    """Return how many more shards the segment can lose. A negative value means that it is lost."""
     return segment.protection.m - len(missing)
 
 
 def fate_at(left: int) -> Fate:
-    """Of what misses something, and may lose so many more."""
+    """Return the state of a segment that is missing shards and can lose `left` more."""
     return Fate.UNREADABLE if left < 0 else Fate.ZERO_MARGIN if left == 0 else Fate.DEGRADED
 
 
@@ -73,7 +73,7 @@ def what_if(
     lost: Collection[BrickId],
     bad: Mapping[SegmentId, Collection[ShardIndex]] = _NOTHING_BAD,
 ) -> Losses:
-    """What would be without these bricks, on top of the shards that are bad already."""
+    """Compute the impact of losing the `lost` bricks in addition to the shards that are already bad."""
     gone = frozenset(lost)
     fates: dict[SegmentId, Fate] = {}
     tallies = dict.fromkeys(Fate, Tally())

@@ -1,7 +1,7 @@
-"""Which bricks hold a mirror of the metadata (DESIGN D5): a pure choice.
+"""Selection of the bricks that hold metadata mirrors.
 
-Bricks on one device share its fate, so a mirror on the data folder's device, or on one that has a mirror already, is
-chosen only when a number was asked for.
+Bricks on the same device fail together. A brick on the data directory's device, or on a device that already has a
+mirror, is therefore chosen only when the mirror count is set explicitly.
 """
 
 from collections.abc import Collection, Mapping
@@ -13,20 +13,20 @@ from dwd.model.ids import BrickId
 
 @attrs.frozen
 class MirrorCount:
-    """How many mirrors there are, and how many there are to be."""
+    """The actual and desired numbers of metadata mirrors."""
 
     counting: int
     wanted: int
-    forced: bool  # that number was asked for
-    devices: int | None  # with bricks that work, beside the data folder's; None: nobody has looked yet
+    forced: bool  # the desired number was set explicitly
+    devices: int | None  # devices with working bricks, excluding the data directory's; None until probed
 
 
 def choose_mirrors(
     devices: Mapping[BrickId, int], own_device: int, kept: Collection[BrickId], wanted: int, *, forced: bool
 ) -> list[BrickId]:
-    """So many of the bricks (by the device of each) as are wanted and fit, those that are kept first.
+    """Choose up to `wanted` bricks for mirrors, preferring those in `kept`.
 
-    Without `forced` only bricks on devices of their own.
+    `devices` maps each brick to its device. Unless `forced` is set, each mirror must be on a separate device.
     """
     chosen: list[BrickId] = []
     used = {own_device}

@@ -1,7 +1,7 @@
-"""Which shards of a segment to read: what is near costs the network least. Pure.
+"""Locality-aware choice of the shards to read, to minimize network cost.
 
-Rules: what can be read comes before what cannot, what is sound before what is doubtful, and then the near before the
-far. Bytes lie in one data shard, so only copies are a choice: with k > 1 nearness counts where bytes are computed.
+Shards are ordered by availability, then healthy before suspect, then by distance. Each byte is stored in one data
+shard, so only full copies (k = 1) offer a choice. With k > 1, distance matters only for reconstruction.
 """
 
 from collections.abc import Iterable
@@ -14,21 +14,21 @@ from dwd.model.protection import Protection
 
 @attrs.frozen
 class Reach:
-    """A shard as seen from the node that reads."""
+    """The availability and distance of a shard, as seen from the reading node."""
 
     index: ShardIndex
-    here: bool  # its brick can be read
-    doubtful: bool  # ... but had better be read last
-    distance: int  # Domain.distance; 0 on this node itself
+    here: bool  # its brick is readable
+    doubtful: bool  # suspect: read it only as a last resort
+    distance: int  # Domain.distance; 0 for the local node
 
 
 def nearest_first(shards: Iterable[Reach]) -> list[Reach]:
-    """In the order in which they are worth asking."""
+    """Return the shards in the order in which to try them."""
     return sorted(shards, key=_cost)
 
 
 def nearest_copy(protection: Protection, wanted: ShardIndex, shards: Iterable[Reach]) -> ShardIndex:
-    """Which shard to ask for bytes of `wanted`: the best copy, or that one itself where it has none."""
+    """Return the shard to read for the data of `wanted`: the best copy if k = 1, otherwise `wanted` itself."""
     return min(shards, key=_cost).index if protection.k == 1 else wanted
 
 

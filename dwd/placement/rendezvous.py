@@ -1,12 +1,11 @@
-"""Choose the bricks of a segment by weighted rendezvous, spread over failure domains.
+"""Shard placement by weighted rendezvous hashing across failure domains.
 
-Each domain draws a score from a hash of (segment, its lowest brick), scaled by its share, and the winners' bricks
-draw among themselves: shares follow the weights, and a brick that comes or goes changes only the segments that it
-wins or loses.
+Each domain draws a score from a hash of (segment, lowest brick id), scaled by its share. The bricks of the winning
+domains then draw among themselves. Shares follow the weights, and adding or removing a brick affects only the segments
+that it wins or loses.
 
-Rules: no domain gets a second shard before every domain with a brick left has one, and so on, so that the most
-that one failure takes is as small as the topology allows. The cost of a choice is linear in the domains, not in
-the bricks.
+No domain gets a second shard until every domain with an unused brick has one, and so on, so that a single failure loses
+as few shards as the topology allows. The cost of a choice is linear in the number of domains, not bricks.
 """
 
 import heapq
@@ -28,9 +27,9 @@ _KEY: Final = struct.Struct("<QQ")
 _HASH_BITS: Final = 52  # so that every value plus a half is exact in a float, and below one
 _HASH_SHIFT: Final = 64 - _HASH_BITS
 _HASH_SPAN: Final = 2**_HASH_BITS
-_AMONG_DOMAINS: Final = 0  # seeds: the draw within a domain must not know of the draw that the domain won
+_AMONG_DOMAINS: Final = 0  # hash seeds: the draw within a domain must be independent of the draw among domains
 _WITHIN_DOMAIN: Final = 1
-_SURE: Final = 1 - 1e-9  # a probability above this is rounding: it is one
+_SURE: Final = 1 - 1e-9  # a probability above this is treated as one
 
 
 @attrs.frozen
@@ -38,83 +37,86 @@ class Candidate:
     """A brick that could take a shard."""
 
     brick: BrickId
-    weight: float  # its share of the data, relative to the others; none at 0
-    domain: str  # bricks of one failure domain are lost together
+    weight: float  # relative share of the data; 0 receives nothing
+    domain: str  # bricks in the same failure domain fail together
 
 
-_Runner: TypeAlias = tuple[BrickId, float]  # whose hash is drawn, and the rate that scales it
-_Drawn: TypeAlias = tuple[float, int, BrickId]  # waiting time, the draw itself to break ties, who
+_Runner: TypeAlias = tuple[BrickId, float]  # the id to hash, and the rate that scales the draw
+_Drawn: TypeAlias = tuple[float, int, BrickId]  # waiting time, raw draw as a tie-breaker, id
 
 
 @attrs.frozen
 class _Race:
-    """Who takes part in a choice of a given width; domains go by their lowest brick."""
+    """The participants in a placement of a given width. A domain is identified by its lowest brick id."""
 
-    first: Sequence[BrickId]  # domains that take `full` shards, or all that they have bricks for
+    first: Sequence[BrickId]  # domains that take `full` shards, or one per brick if they have fewer
     runners: Sequence[_Runner]  # domains that may win one more
-    places: int  # for them
+    places: int  # number of extra shards available to the runners
     full: int
 
 
 class Chooser:
-    """The bricks that take new shards, ready for many choices. Make one when the set of bricks changes."""
+    """Reusable shard placer for a fixed set of bricks. Create a new one when the set changes."""
 
     def __init__(self, candidates: Iterable[Candidate]) -> None:
         self._domains = _by_domain(candidate for candidate in candidates if candidate.weight > 0)
         self._weights = {head: sum(brick.weight for brick in inside) for head, inside in self._domains.items()}
         self._races: dict[int, _Race] = {}  # by width: at most SHARDS_MAX
-        self._heats: dict[tuple[BrickId, int], Sequence[_Runner]] = {}  # by domain and shards: the same
+        self._heats: dict[tuple[BrickId, int], Sequence[_Runner]] = {}  # by domain and shard count; likewise bounded
 
     @property
     def bricks(self) -> int:
-        """How many may be chosen."""
+        """The number of eligible bricks."""
         return sum(map(len, self._domains.values()))
 
     @property
     def domains(self) -> int:
-        """How many they stand in."""
+        """The number of failure domains with eligible bricks."""
         return len(self._domains)
 
     def fitting(self, wanted: Protection) -> Protection:
-        """The wanted mode, or the strongest that these bricks can hold with at most m shards in a domain.
+        """Return `wanted`, or else the strongest protection that fits with at most m shards per domain.
 
         Raises:
-            BadConfig: there is no brick.
+            BadConfig: there are no bricks.
         """
         if not self._domains:
-            raise BadConfig(f"protection {wanted.name} needs {wanted.least_bricks} bricks, and there are none")
+            raise BadConfig(f"protection {wanted.name} needs {wanted.least_bricks} bricks, but there are none")
         m = min(wanted.m, self.bricks - 1)
         return Protection(min(wanted.k, self._room(self.limit(m)) - m), m)
 
     def place(self, segment: SegmentId, protection: Protection) -> list[BrickId]:
-        """The bricks for all shards of a segment, so that no domain's loss takes more than m of them.
+        """Choose bricks for all shards of a segment, so that losing one domain loses at most m shards.
 
-        A single domain is lost with everything in it, so there the rule has nothing to hold.
+        The rule does not apply when there is only one domain, because its failure loses everything anyway.
 
         Raises:
-            NoSpace: the bricks cannot hold that; fitting() tells what they can.
+            NoSpace: the protection does not fit on these bricks. `fitting()` returns one that does.
         """
         if not self.holds(protection):
             raise NoSpace(_too_narrow(protection.width, self.limit(protection.m), self.bricks, self.domains))
         return self.choose(segment, protection.width)
 
     def limit(self, m: int) -> int:
-        """Shards of a segment that a domain may hold: its loss must leave k. Any number where nothing would help."""
+        """Return the maximum number of a segment's shards per domain, such that losing the domain leaves k.
+
+        There is no limit if m is 0 or there is only one domain, because no placement would survive the loss.
+        """
         return SHARDS_MAX if m == 0 or self.domains == 1 else m
 
     def holds(self, protection: Protection) -> bool:
-        """Whether a segment fits at full width within the limit."""
+        """Return whether a segment fits at full width within the per-domain limit."""
         return self._room(self.limit(protection.m)) >= protection.width
 
     def spread(self, width: int) -> int:
-        """The most shards in one domain, when a segment is spread as evenly as the bricks allow."""
+        """Return the most shards in any one domain when a segment is spread as evenly as the bricks allow."""
         most = 1
         while self._room(most) < min(width, self.bricks):
             most += 1
         return most
 
     def choose(self, segment: SegmentId, width: int) -> list[BrickId]:
-        """The bricks for shards 0, 1, ... of a segment: `width` of them, or all if there are fewer."""
+        """Choose `width` bricks for a segment, in shard order, or all bricks if there are fewer."""
         width = min(width, self.bricks)
         if width <= 0:
             return []
@@ -125,7 +127,7 @@ class Chooser:
         return self._within(segment, race, winners)
 
     def _within(self, segment: SegmentId, race: _Race, winners: Sequence[BrickId]) -> list[BrickId]:
-        """Choose in each domain; the first brick of each comes before the second of any."""
+        """Choose bricks within each domain. Every domain's first brick precedes any domain's second."""
         more = set(winners)
         ranked: list[tuple[int, int, BrickId]] = []
         equal = [(head, 1.0) for head in race.first if head not in more]
@@ -155,7 +157,7 @@ class Chooser:
             for head, share, low, high in zip(heads, shares, least, most, strict=True)
             if high > low and share > low
         }
-        # A share at its least is no chance at all; but there must be runners enough for the places.
+        # A domain at its minimum share has zero probability, but there must be enough runners to fill the places.
         spare = [head for head, high, low in zip(heads, most, least, strict=True) if high > low and head not in chances]
         chances |= dict.fromkeys(spare if len(chances) < places else [], 1 - _SURE)
         return _Race(heads if full else [], _rates(chances, places), places, full)
@@ -170,17 +172,20 @@ class Chooser:
         return heat
 
     def _room(self, limit: int) -> int:
-        """The widest segment with at most so many shards in a domain."""
+        """Return the widest segment that fits with at most `limit` shards per domain."""
         return sum(min(limit, len(inside)) for inside in self._domains.values())
 
 
 def _too_narrow(width: int, limit: int, bricks: int, domains: int) -> str:
-    rule = "" if limit >= width else f", at most {limit} in a failure domain"
-    return f"{width} shards{rule} do not fit on {bricks} bricks in {domains} domains; add bricks or take another mode"
+    rule = "" if limit >= width else f", at most {limit} per failure domain,"
+    return (
+        f"{width} shards{rule} do not fit on {bricks} bricks in {domains} domains; add bricks or choose another "
+        "protection"
+    )
 
 
 def _by_domain(candidates: Iterable[Candidate]) -> Mapping[BrickId, Sequence[Candidate]]:
-    """Domains by their lowest brick, so that a domain of one brick draws as the brick itself."""
+    """Group candidates by domain, keyed by lowest brick id, so that a one-brick domain draws like its brick."""
     found: dict[str, list[Candidate]] = {}
     for candidate in sorted(candidates, key=lambda candidate: candidate.brick):
         found.setdefault(candidate.domain, []).append(candidate)
@@ -188,11 +193,11 @@ def _by_domain(candidates: Iterable[Candidate]) -> Mapping[BrickId, Sequence[Can
 
 
 def _rates(chances: Mapping[BrickId, float], places: int) -> Sequence[_Runner]:
-    """Rates of a race in which each is among the first `places` about as often as its chance says.
+    """Return race rates such that each runner finishes in the first `places` with about its given probability.
 
-    The winner of an exponential race is drawn as the rates say; later places go to slow runners too often. With
-    this curve, which is a straight line for one place and that of independent draws for many, chances come out
-    right within 2 % (tests measure it); plain weights were 10 % off.
+    The winner of an exponential race is drawn in proportion to the rates, but later places go to slow runners too
+    often. This curve is linear for one place and approaches that of independent draws for many. It keeps the
+    probabilities within 2% (measured by the tests), whereas plain weights are off by 10%.
     """
     curve = (places - 1) / places if places else 0.0
     return [
@@ -202,7 +207,7 @@ def _rates(chances: Mapping[BrickId, float], places: int) -> Sequence[_Runner]:
 
 
 def _finish(segment: SegmentId, runners: Sequence[_Runner], places: int, seed: int) -> list[_Drawn]:
-    """The first of a race, in order. Equal rates leave the order to the hash alone."""
+    """Return the first `places` finishers in order. With equal rates, the hash alone decides the order."""
     digest, pack, log = xxhash.xxh3_64_intdigest, _KEY.pack, math.log
     drawn = []
     for runner, rate in runners:

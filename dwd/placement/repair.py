@@ -1,8 +1,9 @@
-"""What to mend first, and where to put it: a plan of repairs, the worst protected segments first.
+"""Repair planning: which segments to repair first, and where to write the rebuilt shards.
 
-Rules: order is by the shards that may still be lost; segments that are whole but at a fallback mode come last. A
-plan is bounded: what does not fit waits for the next one. A damaged shard on a sound brick is rewritten in place;
-a lost one goes where the domain rule allows, so that what a lost brick held is spread over all others.
+Segments are ordered by remaining redundancy, lowest first. Intact segments at a fallback protection come last. A plan
+has a limited size, and the rest waits for the next plan. A damaged shard on a healthy brick is rewritten in place. A
+lost shard goes to any brick that the failure domain rule allows, which spreads the contents of a lost brick over all
+others.
 """
 
 import itertools
@@ -25,23 +26,23 @@ _Queued = TypeVar("_Queued")
 
 @attrs.frozen
 class Damaged:
-    """A segment that is not as it is meant to be."""
+    """A segment that has bad shards or is stored at a fallback protection."""
 
     segment: Segment
-    bad: frozenset[ShardIndex]  # lost, damaged or never placed; none: it is only at a fallback mode
+    bad: frozenset[ShardIndex]  # lost, damaged or never placed; empty if only at a fallback protection
 
 
 @attrs.define(frozen=True, slots=False)
 class Repair:
-    """Shards to be computed from others, and written."""
+    """The shards of one segment to reconstruct and write."""
 
     segment: Segment
-    mend: tuple[tuple[ShardIndex, BrickId], ...]  # shard, and the brick that it is to be on
-    margin: int  # shards that may still be lost before it is done
+    mend: tuple[tuple[ShardIndex, BrickId], ...]  # shard index and target brick
+    margin: int  # remaining redundancy before the repair, in shards
 
     @cached_property
     def new(self) -> tuple[BrickId, ...]:
-        """The segment's bricks when it is done."""
+        """The segment's bricks after the repair."""
         bricks = list(self.segment.bricks)
         for index, brick in self.mend:
             bricks[index] = brick
@@ -49,13 +50,13 @@ class Repair:
 
     @property
     def bytes(self) -> int:
-        """To be written."""
+        """The number of bytes to write."""
         return len(self.mend) * shard_bytes(self.segment)
 
 
 @attrs.frozen
 class Reencoding:
-    """A segment at a fallback mode, to be stored anew at a stronger one."""
+    """A segment at a fallback protection that is to be rewritten at a stronger one."""
 
     segment: Segment
     protection: Protection
@@ -63,18 +64,18 @@ class Reencoding:
 
 @attrs.frozen
 class RepairPlan:
-    """What to do, in this order: repairs, then re-encodings."""
+    """The work to perform: repairs first, then re-encodings."""
 
     repairs: tuple[Repair, ...] = ()
     reencodings: tuple[Reencoding, ...] = ()
-    lost: int = 0  # segments of which fewer than k shards are left
-    waiting: int = 0  # shards for which there is no brick
-    left_out: int = 0  # segments beyond the bound
+    lost: int = 0  # segments with fewer than k shards left
+    waiting: int = 0  # shards with no available target brick
+    left_out: int = 0  # segments that did not fit in the plan
 
 
 @attrs.define
 class _Queues:
-    """Segments by urgency; each queue no longer than a plan."""
+    """Segments queued by urgency. Each queue is limited to the size of a plan."""
 
     bound: int
     by_margin: dict[int, list[Damaged]] = attrs.Factory(dict)
@@ -84,7 +85,7 @@ class _Queues:
     total: int = 0
 
     def put(self, damaged: Damaged, takers: Takers) -> None:
-        """Sort one in. What cannot be helped now takes nobody's place in the plan."""
+        """Queue a segment. One that cannot be repaired now is only counted, and takes no place in the plan."""
         if not damaged.bad:
             self._put_fallback(damaged.segment, takers.chooser)
             return
@@ -104,13 +105,16 @@ class _Queues:
             _append(self.fallback, Reencoding(segment, stronger), self.bound)
 
     def worst(self) -> Sequence[Damaged]:
-        """The most urgent ones, as many as a plan holds."""
+        """Return the most urgent segments, as many as fit in a plan."""
         ordered = (damaged for left in sorted(self.by_margin) for damaged in self.by_margin[left])
         return list(itertools.islice(ordered, self.bound))
 
 
 def plan_repairs(damaged: Iterable[Damaged], candidates: Iterable[Candidate], bound: int) -> RepairPlan:
-    """Repairs of at most `bound` segments. A candidate of weight 0 takes nothing, but its domain is known."""
+    """Plan repairs for at most `bound` segments.
+
+    A candidate with weight 0 receives no shards, but its failure domain is taken into account.
+    """
     takers = Takers(candidates)
     queues = _Queues(bound)
     for one in damaged:
@@ -154,7 +158,7 @@ def _repair(damaged: Damaged, takers: Takers) -> Repair:
 
 
 def _stronger(segment: Segment, chooser: Chooser) -> Protection | None:
-    """What the bricks allow of a segment's wanted mode, if that is more than it has."""
+    """Return the best fit for the segment's wanted protection, if that is stronger than its current one."""
     if segment.wanted is None or not chooser.bricks:
         return None
     best, has = chooser.fitting(segment.wanted), segment.protection

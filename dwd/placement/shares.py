@@ -1,16 +1,16 @@
-"""Fair shares: what each of many weighted takers gets of a total, when none may take less or more than its bounds.
+"""Weighted fair division of a total, with a minimum and a maximum for each share.
 
-Rules: shares are as the weights wherever no bound is in the way.
+Shares are proportional to the weights wherever the limits allow.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
-_ROUNDS: Final = 64  # halvings: more than a float has bits of mantissa
+_ROUNDS: Final = 64  # bisection steps; more than the mantissa bits of a float
 
 
 def fair_shares(weights: Sequence[float], total: float, least: Sequence[float], most: Sequence[float]) -> list[float]:
-    """Shares that add up to the total, or to what the bounds allow. Weights are above 0."""
+    """Return shares that sum to `total`, or as close as the limits allow. Weights must be positive."""
     if not weights:
         return []
     even = total / sum(weights)

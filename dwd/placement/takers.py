@@ -1,9 +1,9 @@
-"""Find bricks for single shards of segments that have others already: what repair, drain and balance share.
+"""Target brick selection for individual shards of existing segments, used by repair, drain and rebalance.
 
-Rules: a domain gets no more shards of a segment than the even spread gives it, or if that cannot be, no more than
-may be lost. Of the bricks that may take a shard, one is taken to which the plan gave little so far, so what a lost
-brick held is spread over all others. A search looks at a few bricks drawn by weight, and walks on from there if
-none of those will do.
+A domain gets no more of a segment's shards than an even spread gives it or, if that is impossible, no more than the
+segment can afford to lose. Among the eligible bricks, one that has received little from the current plan is preferred,
+which spreads the contents of a lost brick over all others. A search samples a few bricks by weight, and falls back to a
+linear scan if none of them is eligible.
 """
 
 import itertools
@@ -25,13 +25,13 @@ from dwd.placement.rendezvous import Candidate, Chooser
 
 _KEY: Final = struct.Struct("<QQ")
 _HASH_SPAN: Final = 2**64
-_DRAWS: Final = 8  # of them the least loaded: two would do for a flat load, and some are ruled out
-_ALL_MAX: Final = 32  # so few bricks are all looked at
+_DRAWS: Final = 8  # bricks sampled; two would be enough to balance the load, but some are ineligible
+_ALL_MAX: Final = 32  # with at most this many bricks, all are examined
 
 
 @attrs.frozen
 class _Wish:
-    """A shard in search of a brick."""
+    """A shard that needs a target brick."""
 
     segment: SegmentId
     has: frozenset[BrickId]
@@ -40,44 +40,44 @@ class _Wish:
 
 
 class Appetite(Protocol):
-    """How much each brick should be given."""
+    """A policy that decides how much data each brick should receive."""
 
     @property
     def weights(self) -> Mapping[BrickId, float]:
-        """Those that take anything; the more, the likelier they are looked at."""
+        """The weights of the bricks that accept shards. A heavier brick is more likely to be sampled."""
 
     def wants(self, brick: BrickId, size: int) -> bool:
-        """Whether it takes so many bytes more."""
+        """Return whether the brick accepts `size` more bytes."""
 
     def sated(self, brick: BrickId, size: int) -> float:
-        """How near it is to having had its part: the least sated is given first."""
+        """Return how close the brick is to its share. The brick with the lowest value is chosen first."""
 
     def give(self, brick: BrickId, size: int) -> None:
-        """It gets so many bytes."""
+        """Record that `size` bytes were assigned to the brick."""
 
 
 class ByWeight:
-    """Everyone takes anything, as much as its weight says."""
+    """A policy that assigns data in proportion to weight, with no capacity limit."""
 
     def __init__(self, candidates: Iterable[Candidate]) -> None:
         self.weights = {candidate.brick: candidate.weight for candidate in candidates if candidate.weight > 0}
         self._given: Counter[BrickId] = Counter()
 
     def wants(self, brick: BrickId, size: int) -> bool:
-        """Always."""
+        """Return True for any brick with a positive weight."""
         return size >= 0 and brick in self.weights
 
     def sated(self, brick: BrickId, size: int) -> float:
-        """By what it would have then."""
+        """Return the bytes that the brick would have received, including `size`, per unit of weight."""
         return (self._given[brick] + size) / self.weights[brick]
 
     def give(self, brick: BrickId, size: int) -> None:
-        """Count."""
+        """Record that `size` bytes were assigned to the brick."""
         self._given[brick] += size
 
 
 class WithinRoom(ByWeight):
-    """The same, as far as their devices have room; one whose room is not known takes anything."""
+    """A policy that assigns data by weight, limited by device free space where that is known."""
 
     def __init__(self, candidates: Iterable[Candidate], rooms: Mapping[BrickId, Room]) -> None:
         super().__init__(candidates)
@@ -85,18 +85,18 @@ class WithinRoom(ByWeight):
         self._free = {room.device: room.free for room in rooms.values()}
 
     def wants(self, brick: BrickId, size: int) -> bool:
-        """If it fits."""
+        """Return whether the brick accepts shards and its device has `size` bytes free."""
         return super().wants(brick, size) and (brick not in self._device or self._free[self._device[brick]] >= size)
 
     def give(self, brick: BrickId, size: int) -> None:
-        """Count, and take the room."""
+        """Record the assignment and deduct it from the device's free space."""
         super().give(brick, size)
         if brick in self._device:
             self._free[self._device[brick]] -= size
 
 
 class Takers:
-    """The bricks that may take shards, and what a plan has given them."""
+    """Selector of target bricks that tracks what the current plan has assigned to each."""
 
     def __init__(self, candidates: Iterable[Candidate], appetite: Appetite | None = None) -> None:
         known = list(candidates)
@@ -107,18 +107,21 @@ class Takers:
         self._ceilings: dict[Protection, Sequence[int]] = {}
 
     def takes(self, brick: BrickId) -> bool:
-        """Whether a brick may be written at all."""
+        """Return whether the brick accepts any shards."""
         return brick in self._appetite.weights
 
     def take(self, segment: Segment, has: Iterable[BrickId]) -> BrickId | None:
-        """A brick for one more shard of a segment that has shards on `has` already, or None. It counts as given."""
+        """Choose a brick for one more shard of a segment and record the assignment, or return None.
+
+        `has` lists the bricks that already hold shards of the segment.
+        """
         found = self.find(segment, has)
         if found is not None:
             self._appetite.give(found, shard_bytes(segment))
         return found
 
     def find(self, segment: Segment, has: Iterable[BrickId]) -> BrickId | None:
-        """What take() would give."""
+        """Return the brick that `take()` would choose, without recording an assignment."""
         there = frozenset(has) - {NO_BRICK}
         in_domain = Counter(self._domain.get(brick, f"unknown {brick}") for brick in there)
         wish = _Wish(segment.id, there, in_domain, shard_bytes(segment))
@@ -145,7 +148,7 @@ class Takers:
         return found if found is not None else self._walk(places[0], wish, ceiling)
 
     def _walk(self, start: int, wish: _Wish, ceiling: int) -> BrickId | None:
-        """The next brick that will do. When as many as there are were passed over, those that want no more go."""
+        """Scan for the next eligible brick. After a full list's worth of skips, drop the bricks that are full."""
         found = None
         for step in range(len(self._bricks)):
             brick = self._bricks[start - step]
@@ -177,7 +180,7 @@ class Takers:
         )
 
     def _gather(self, size: int) -> None:
-        """List the bricks, for drawing, that want so much more."""
+        """Rebuild the sampling list from the bricks that accept `size` more bytes."""
         weights = self._appetite.weights
         self._bricks = [brick for brick in weights if self._appetite.wants(brick, size)]
         self._passed_over = 0

@@ -1,1 +1,1 @@
-"""The Raft core performed: the log, the state store, snapshots, and where this node stands in its group."""
+"""Driver for one Raft group: the log, the state store, snapshots and this node's status in the group."""

@@ -1,13 +1,14 @@
-"""Drive the Raft node: persist what it says, send it, apply what is committed, in the order that Ready gives.
+"""Driver for the Raft node: persists, sends and applies each `Ready` in the required order.
 
-The order is the durability contract (DESIGN P2): write, sync if asked, install, send, apply, advance, answer. In a
-group of one an entry counts once it is in the WAL file, all of it happens in one turn, and barrier() is how fsync gets
-its promise. In a group of several an entry counts when a majority has it on stable storage; the sync is a thread's work
-and what comes up meanwhile gathers for the next turn: that is the group commit. A leader sends what it is about to
-write before it writes it, and answers a few before it tells the others that they count: neither promises anything.
+The order is the durability contract: write, sync if required, install, send, apply, advance, reply. In a single-node
+group an entry is committed once it is in the WAL file, all steps happen in one turn, and fsync gets its guarantee from
+`barrier()`. In a larger group an entry is committed when a majority has it on stable storage. The sync runs in a
+thread, and work that arrives meanwhile is batched for the next turn (group commit). A leader sends entries before
+writing them, and for small batches replies to clients before sending the commit index to followers. Neither shortcut
+affects durability.
 
-A proposal's fate is told once: `done` with its outcome, or `lost` when this node cannot tell what became of it. Whoever
-asks again under the same session and request number is answered with what it came to, if it did.
+Each proposal gets exactly one callback: `done` with its outcome, or `lost` if this node cannot determine the result. A
+retry with the same session and request number returns the original outcome, if there was one.
 """
 
 from collections import deque
@@ -52,18 +53,18 @@ from dwd.services.consensus.standing import Standing
 from dwd.services.consensus.state_hashes import StateHashes
 from dwd.services.consensus.telling import Telling
 
-_FEW: Final = 8  # entries, whose answers take a leader less time than telling its followers that they count
+_FEW: Final = 8  # up to this many entries, replying to clients is faster than notifying followers of the commit
 
-# A command that this node proposes: its bytes, itself, and whom to tell of its fate.
+# A local proposal: the encoded command, the command, and its `done` and `lost` callbacks.
 _Proposal: TypeAlias = tuple[bytes, Command, Callable[[Outcome], None], Callable[[], None] | None]
 
 
 def _ignore(_: Outcome) -> None:
-    """Whoever proposed it learns of it by on_applied."""
+    """Do nothing. The proposer learns the outcome through `on_applied`."""
 
 
 class Consensus(GroupView):
-    """Owns the Raft node, the WAL and the state store of one group."""
+    """The owner of one group's Raft node, WAL and state store."""
 
     def __init__(
         self,
@@ -100,21 +101,22 @@ class Consensus(GroupView):
         self.telling = Telling()
         self.own_log = OwnLog(node, self.when_durable)
         self._busy = False  # a Ready waits for a thread
-        self._nap = Nap(replicas.tick_s)  # of _tick(), by trio's clock
-        self._sleep = trio.CancelScope()  # that it is in
+        self._nap = Nap(replicas.tick_s)  # sleep schedule of _tick(), on trio's clock
+        self._sleep = trio.CancelScope()  # cancel scope of its current sleep
         self._replaying = True
-        # As the log in the file has it:
+        # The hard state as last written to the WAL.
         self._hard_state = HardState(node.term, node.vote, node.log.committed, (), node.recovering)
 
     def start(self) -> None:
-        """Apply what the log has and the store has not, as far as it is known to count.
+        """Replay the log entries that are known to be committed but are missing from the store.
 
-        In a group of one all of it does: the election is won at once. Otherwise run() stands for one when it is time.
+        In a single-node group that is all of them, because the election is won immediately. Otherwise `run()` starts an
+        election when the timeout expires.
         """
         self._reach.want(self._node.term, sole=self.standing.is_sole)
-        self._reach.begin(self._wal.end)  # the log may be another than at the last start
+        self._reach.begin(self._wal.end)  # the log may have been replaced since the last start
         now = self._clock.now_ns()
-        self._node.tick(now - RESTING_NS if self.standing.is_sole else now)  # another may hold a lease
+        self._node.tick(now - RESTING_NS if self.standing.is_sole else now)  # another node may hold a lease
         while True:
             self._turn()
             if self.standing.leads or not self.standing.alone:
@@ -122,34 +124,35 @@ class Consensus(GroupView):
             self._node.tick(now)
         self._replaying = False
 
-    # Where this node stands
+    # Group status
 
     @property
     def alone(self) -> bool:
-        """Whether the group has one member: then nothing waits for anybody else."""
+        """Whether the group has a single member, so that nothing waits for another node."""
         return self.standing.alone
 
     @property
     def on_replaced(self) -> list[Callable[[], None]]:
-        """Called when a snapshot has taken the place of the state: all that was derived from that is void."""
+        """Callbacks run after a snapshot has replaced the state, which invalidates all derived data."""
         return self.snapshots.on_replaced
 
     # Proposals
 
     def submit(self, command: Command, done: Callable[[Outcome], None], lost: Callable[[], None] | None = None) -> None:
-        """Propose a command at the next pump(); `done` is called when it has been applied.
+        """Queue a command for the next `pump()`, and call `done` when it has been applied.
 
-        `lost` is called instead when it did not get into the log, or this node does not lead any more: never alone.
+        `lost` is called instead if the command could not be logged or this node loses leadership. That never happens in
+        a single-node group.
         """
         self._batch.append((encode_command(command), command, done, lost))
 
     def propose(self, commands: Sequence[Command], awaited_by: Collection[NodeId] = ()) -> None:
-        """Log commands, behind what was submitted; what they come to is told by on_applied, if it comes to that.
+        """Log commands after those already submitted. If they are applied, `on_applied` reports the outcomes.
 
-        Other nodes that wait for them are told at once that they count.
+        The nodes in `awaited_by` are notified of the commit immediately.
 
         Raises:
-            NotLeader, Overloaded: none of them is in the log.
+            NotLeader, Overloaded: none of the commands was logged.
         """
         proposals: list[_Proposal] = [(encode_command(command), command, _ignore, None) for command in commands]
         self.pump()
@@ -157,21 +160,21 @@ class Consensus(GroupView):
         self._go_on()
 
     def pump(self) -> None:
-        """Propose what was submitted, ask for the reads that wait, and do all that can be done at once."""
+        """Propose submitted commands, issue pending read requests, and do all work that needs no waiting."""
         if self._driving:
-            return  # an outcome's receiver submitted more: the loop below takes it
+            return  # called from an outcome callback; the running loop picks up the new work
         if self._batch or not self.standing.alone:
             self._drive()
         self._durability.look()
 
     def _go_on(self) -> None:
-        """Let the core's wishes be done, also where nothing was submitted."""
+        """Process the Raft node's pending work, even if nothing was submitted."""
         if not self._driving:
             self._drive()
 
     def _drive(self) -> None:
         self._catch_up()
-        self._driving = True  # for good, if this fails: what a turn left half done is never gone on with
+        self._driving = True  # stays set on failure, so that a half-finished turn is never resumed
         try:
             self._log_batch()
             self._turn()
@@ -179,10 +182,10 @@ class Consensus(GroupView):
                 self._log_batch()
                 self._turn()
         except (Fault, NoSpace) as failure:
-            self._durability.fail(failure)  # who asked may take it for a refusal, and go on
+            self._durability.fail(failure)  # the caller might treat the exception as a refusal and continue
             if self.standing.alone:
                 raise
-            return  # it is no refusal: others may have the entries, and make them count
+            return  # not a refusal: other nodes may have the entries and commit them
         self._driving = False
         if self._nap.is_long:
             idle = self._idle_ticks
@@ -196,7 +199,7 @@ class Consensus(GroupView):
         try:
             self._log(batch, ())
         except (NotLeader, Overloaded):
-            invariant(not self.standing.alone, "S4", "a group of one takes every proposal")
+            invariant(not self.standing.alone, "S4", "a single-node group accepts every proposal")
             _lose(batch)
 
     def _log(self, batch: list[_Proposal], awaited_by: Collection[NodeId]) -> None:
@@ -207,7 +210,7 @@ class Consensus(GroupView):
     # Turns
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Messages of other nodes have come, those that came together at once. Never blocks."""
+        """Process a batch of messages from other nodes. Never blocks."""
         with self._durability.ending():
             self._catch_up()
             for message in messages:
@@ -220,12 +223,12 @@ class Consensus(GroupView):
             self.standing.hear(message)
             return
         if isinstance(message, Append) and message.entries and self._durability.is_behind:
-            return  # drop: the disk of the state is slower than the leader, who asks again
+            return  # drop: the state store is falling behind, and the leader will resend
         self._node.step(message)
         self.standing.hear(message)
 
     def unreachable(self, node: NodeId) -> None:
-        """A message to a node was lost for certain."""
+        """Report that a message to `node` was definitely lost."""
         self._node.report_unreachable(node)
 
     def _turn(self) -> None:
@@ -262,12 +265,12 @@ class Consensus(GroupView):
         self._finish(ready, messages)
 
     def _is_promised(self, ready: Ready) -> bool:
-        """Whether others may know this node's term and vote already."""
+        """Return whether the term and vote are already persisted, so that they may be revealed to peers."""
         promise, known = ready.hard_state, self._hard_state
         return promise is None or (promise.term, promise.vote) == (known.term, known.vote)
 
     def _send_early(self, messages: list[Message]) -> list[Message]:
-        """Let the others' disks work at the same time as ours. Returns what must wait for ours."""
+        """Send appends and heartbeats before the local sync, so that disks work in parallel. Return the rest."""
         early = [message for message in messages if isinstance(message, Append | Heartbeat)]
         if early:
             self._outbox.send(early)
@@ -281,7 +284,7 @@ class Consensus(GroupView):
             self._positions.note(self._wal.appended_sequence, ready.entries, ready.snapshot)
 
     def _written(self, ready: Ready, messages: list[Message]) -> None:
-        """The log is durable: now the rest of this Ready."""
+        """Finish processing a `Ready` once its log record is durable."""
         with self._durability.ending():
             self._driving = True
             self._finish(ready, messages)
@@ -336,11 +339,11 @@ class Consensus(GroupView):
         return not self.standing.is_sole or self._durability.is_durable
 
     def when_durable(self, done: Callable[[], None]) -> None:
-        """Call `done` once everything applied so far would survive a power cut: now, or from a later turn."""
+        """Call `done`, now or in a later turn, once everything applied so far is durable."""
         if self.standing.is_sole:
             self._durability.when_durable(done)
         else:
-            done()  # what is applied is on the disks of a majority
+            done()  # applied entries are already durable on a majority
 
     async def barrier(self) -> None:
         """Return once everything applied so far would survive a power cut."""
@@ -350,39 +353,41 @@ class Consensus(GroupView):
 
     @property
     def pending_bytes(self) -> int:
-        """What is in the log and not yet in the state store's file."""
+        """The size of the changes that are logged but not yet flushed to the state store's file."""
         return self._store.pending_bytes
 
     @property
     def is_behind(self) -> bool:
-        """Whether more is waiting to be flushed than memory should hold."""
+        """Whether unflushed changes exceed the memory limit."""
         return self._durability.is_behind
 
     async def catch_up(self) -> None:
-        """Wait while the state store is behind: its disk is slower than those who ask."""
+        """Wait until the state store's flush backlog is within its limit."""
         await self._durability.catch_up()
 
     async def flush(self) -> None:
-        """Make the state store as durable as the log; then the log may forget."""
+        """Flush the state store, which allows the log to be truncated."""
         await self._durability.flush()
 
     async def settle(self) -> int:
-        """Flush; returns the first record of the log that is still needed beside the state store's file."""
+        """Flush, and return the first WAL record that is still needed in addition to the state store's file."""
         await self.flush()
         return self._positions.needed_from(self._store.durable_index)
 
     @property
     def is_even(self) -> bool:
-        """Whether all of the log is applied, so that it can be cut: in a group of one always, between turns."""
+        """Whether the whole log is applied, as `cut()` requires. Always true between turns on a single node."""
         return not self._busy and self._store.applied_index == self._node.log.last_index
 
     def cut(self) -> bytes:
-        """A record with which a log may begin, in the place of the last one: it stands for all that was applied.
+        """Return a WAL record that can start a new log, standing in for everything applied so far.
 
-        It stands at the last applied entry: what comes behind needs its index, its term, and who the members were.
+        The record is positioned at the last applied entry, because later entries need its index, term and membership.
         """
         log = self._node.log
-        invariant(self.is_even, "S3", f"a log is cut between turns: {log.applied}, {log.last_index}")
+        invariant(
+            self.is_even, "S3", f"the log may be cut only between turns: applied {log.applied}, last {log.last_index}"
+        )
         entry = Entry(log.last_term, log.applied, EntryKind.NO_OP, b"")
         if self._hard_state.configurations or not self.standing.alone:
             members = encode_configuration(self._node.configuration)
@@ -392,19 +397,19 @@ class Consensus(GroupView):
     def _needed_from(self, durable: LogIndex) -> LogIndex:
         return self.snapshots.needed_from(durable)
 
-    # The tasks
+    # Background tasks
 
     async def run(self) -> NoReturn:
-        """All that is not done at once; what fails ends it all."""
+        """Run the background tasks. A failure in any of them stops all."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._durability.run)
             nursery.start_soon(self._tick)
             nursery.start_soon(self.snapshots.run)
             nursery.start_soon(self.standing.while_leading, self.hashes.compare)
-        raise AssertionError  # tasks that never return have returned
+        raise AssertionError  # unreachable: the tasks never return
 
     async def _tick(self) -> None:
-        """Time passes for a group of several; what a stopped process missed of it does not come later."""
+        """Drive Raft's timer in a multi-node group. Ticks missed while the process was stopped are dropped."""
         while True:
             await self.standing.until(lambda: not self.standing.alone)
             self._nap.begin(trio.current_time(), self._idle_ticks)
@@ -420,7 +425,7 @@ class Consensus(GroupView):
         return 0 if self._busy or self.reads.are_waiting else self._node.idle_ticks
 
     def _catch_up(self) -> None:
-        """Tell the core what time has passed, before what has come."""
+        """Deliver elapsed ticks to the Raft node before any new input."""
         if self._nap.is_long:
             self._pass_ticks(self._nap.passed(trio.current_time()))
 
@@ -431,12 +436,12 @@ class Consensus(GroupView):
             self.reads.tick()
 
     def _say_that_it_lives(self) -> None:
-        """While a disk takes its time others need not elect anybody; one that hangs must not hold them up."""
+        """Keep heartbeats flowing during a slow sync to avoid an election, but stop if the disk hangs."""
         if self._busy and not self._durability.hangs and (urgent := self._node.urgent()):
             self._outbox.send(urgent)
 
     def statistics(self) -> ConsensusStatistics:
-        """An immutable snapshot."""
+        """Return an immutable snapshot of the log statistics."""
         return statistics_of(self._node, self._wal, self._store, self._durability)
 
 

@@ -1,4 +1,4 @@
-"""Where the log of a node is, in numbers."""
+"""Statistics of a node's Raft log."""
 
 import attrs
 
@@ -11,14 +11,14 @@ from dwd.wire.metric import Distribution
 
 @attrs.frozen
 class ConsensusStatistics:
-    """Where the log is."""
+    """Log positions and sync counters of one node."""
 
     term: Term
     role: str
     last: LogIndex
     committed: LogIndex
     applied: LogIndex
-    durable: LogIndex  # in the state store, for good
+    durable: LogIndex  # durable in the state store
     records: int
     synced_records: int
     barriers: int
@@ -26,13 +26,13 @@ class ConsensusStatistics:
     sync_times: Distribution
     pending_rows: int
     leader: NodeId
-    begins: LogIndex  # what comes behind this entry is kept for followers
-    snapshot: LogIndex  # the newest that this node can give away; 0: none
-    recovering: Term  # it gives no vote before its log has an entry of this term; 0: it does
+    begins: LogIndex  # entries after this one are retained for followers
+    snapshot: LogIndex  # newest snapshot that this node can serve; 0 if none
+    recovering: Term  # the node does not vote until its log has an entry of this term; 0 if not recovering
 
 
 def statistics_of(node: RaftNode, wal: Wal, store: DurableStore, durability: Durability) -> ConsensusStatistics:
-    """An immutable snapshot."""
+    """Return an immutable snapshot of the log statistics."""
     log = node.log
     return ConsensusStatistics(
         term=node.term,

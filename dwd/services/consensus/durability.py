@@ -1,6 +1,7 @@
-"""Make the log and the state store survive a power cut: syncs, the barriers that wait for them, and flushes.
+"""Durability of the log and the state store: syncs, barriers and flushes.
 
-The store is flushed in the background, never ahead of the synced log; what both have, the log forgets.
+The store is flushed in the background and never gets ahead of the synced log. The log is truncated up to the point that
+is durable in both.
 """
 
 import threading
@@ -23,46 +24,46 @@ from dwd.services.timing.beats import next_beat, until_next_beat
 from dwd.services.timing.delays import DELAYS
 from dwd.services.timing.durations import Durations
 
-_FLUSH_S = 1.0  # the store is written behind at least this often
-_FLUSH_ROWS = 40_000  # or when so much is pending: each row costs some 300 bytes, and a flush most pages that it meets
+_FLUSH_S = 1.0  # the store is flushed at least this often
+_FLUSH_ROWS = 40_000  # or at this many pending rows; each takes about 300 bytes, and small flushes are inefficient
 _FLUSH_BYTES = 16 * MIB  # of keys and values
-_BEHIND_ROWS = 80_000  # clients wait
+_BEHIND_ROWS = 80_000  # backpressure: clients wait above this
 _BEHIND_BYTES = 64 * MIB
-_QUICK_S = 0.0005  # to be told by a thread takes some 0.2 ms longer than to wait for it: so quick a disk is waited for
-_PATIENCE_S = 0.002  # with a disk that was quick until now
-_HANG_S = 3.0  # some election time-outs: so long one is worth waiting for, rather than that another node leads
-_SLOWED = 8  # syncs, over which their times are averaged
-_SYNC_S = 1.0  # what nobody fsynced survives a power cut after this long
+_QUICK_S = 0.0005  # a thread callback adds about 0.2 ms, so the loop blocks on syncs faster than this
+_PATIENCE_S = 0.002  # longest time that the loop blocks on a normally fast disk
+_HANG_S = 3.0  # a few election timeouts; after that, a new leader is better than waiting for the disk
+_SLOWED = 8  # number of syncs in the moving average
+_SYNC_S = 1.0  # changes without an fsync become durable within this time
 
 
 class GatheredSyncs(Protocol):
-    """For who takes several requests in one turn: those that want a sync share it."""
+    """Interface that lets requests handled in the same turn share one WAL sync."""
 
     def gather(self) -> None:
-        """Begin none until sync_gathered(), which is to follow in this turn of the loop or the next."""
+        """Defer syncs until `sync_gathered()`, which must be called in this event loop turn or the next."""
 
     def sync_gathered(self) -> None:
-        """One for all who wait. A quick disk is waited for, so that they are told at once."""
+        """Start one sync for all waiters. On a fast disk, block until it ends and notify them immediately."""
 
     def sync_beside(self, pump: Callable[[], None]) -> None:
-        """Call `pump`, which logs what somebody will want durable: a quick disk syncs it while it is applied."""
+        """Call `pump`, which logs entries that must be durable. On a fast disk, sync while they are applied."""
 
     def hurry(self) -> None:
-        """Another region waits until what is logged next is durable: any disk syncs it while it is applied."""
+        """Sync the next entries while they are applied, on any disk, because another region waits for them."""
 
 
 class _Patience:
-    """A loop that waits for a thread, but not for ever: both agree on whether it was in time."""
+    """A bounded wait by the event loop for a thread, in which both sides agree on whether it timed out."""
 
     def __init__(self) -> None:
-        self._running = threading.Lock()  # as an event, without the Python of a condition
+        self._running = threading.Lock()  # used as an event; cheaper than a condition variable
         self._running.acquire()
         self._agreeing = threading.Lock()
         self._result: Result[None] | None = None
         self._is_over = False
 
     def meet(self, result: Result[None]) -> bool:
-        """In the thread: whether somebody still waits, and has it now."""
+        """Hand over the result from the thread, and return whether the loop was still waiting for it."""
         with self._agreeing:
             if self._is_over:
                 return False
@@ -71,7 +72,7 @@ class _Patience:
         return True
 
     def wait(self) -> Result[None] | None:
-        """In the loop: what came of it; None: it takes longer."""
+        """Block the event loop until the result arrives, or return None on timeout."""
         self._running.acquire(timeout=_PATIENCE_S)
         with self._agreeing:
             self._is_over = True
@@ -79,11 +80,11 @@ class _Patience:
 
 
 def _nothing() -> None:
-    """Whoever waits is told in any case."""
+    """Do nothing. Waiters are notified regardless of this callback."""
 
 
 class Durability:
-    """Owns the threads that wait for the disks of one group."""
+    """The owner of the threads that sync one group's log and flush its state store."""
 
     def __init__(
         self,
@@ -93,27 +94,30 @@ class Durability:
         positions: RecordPositions,
         forget: Callable[[LogIndex], LogIndex],
     ) -> None:
-        """`forget` is told what the store has for good, and says from where on the log in the file is still needed."""
+        """Initialize the syncer.
+
+        `forget` receives the store's durable index and returns the index from which the WAL is still needed.
+        """
         self._wal = wal
         self._reach = reach
         self._store = store
         self._positions = positions
         self._forget = forget
-        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # by record, in order
+        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # ordered by record sequence number
         self._syncing = 0
         self._gathers = False
-        self._is_expected = False  # that what is appended next is to be synced
-        self._is_hurried = False  # likewise, and nobody is to wait for that here
-        self._beside: _Patience | None = None  # of the sync that was begun for it
-        self._applied_at = 0.0  # until then the loop had other things to do than to wait for that one
-        self._usual_sync_s = _QUICK_S  # of late
-        self._awaited_since: float | None = None  # a sync that consensus waits for
+        self._is_expected = False  # the next append is to be synced
+        self._is_hurried = False  # likewise, but without blocking the loop
+        self._beside: _Patience | None = None  # handle of the sync started for that append
+        self._applied_at = 0.0  # when apply finished; before that, the loop was not waiting for the sync
+        self._usual_sync_s = _QUICK_S  # moving average
+        self._awaited_since: float | None = None  # start of the sync that consensus is waiting for
         self._sync_ended = trio.Event()  # replaced at each sync
         self._failed = trio.Event()
         self._failure: BaseException | None = None
         self._flush_wanted = trio.Event()
         self._flushed = trio.Event()  # replaced at each flush
-        self.flushing = trio.Lock()  # whoever has it may let a thread write the store
+        self.flushing = trio.Lock()  # held while a thread writes the store
         self.barriers = 0
         self.syncs = 0
         self.sync_times = Durations()
@@ -126,10 +130,10 @@ class Durability:
         return self._wal.synced_sequence == self._wal.appended_sequence
 
     def when_durable(self, done: Callable[[], None]) -> None:
-        """Call `done` once everything in the log so far would survive a power cut: now, or from a later turn.
+        """Call `done`, now or in a later turn, once everything logged so far is durable.
 
-        All who wait at once share one sync, and it costs no task: fsync is the slowest thing that programs do
-        often, and most of what it took beside the disk was tasks waking each other.
+        Concurrent waiters share one sync. Callbacks are used instead of tasks because fsync is the slowest common
+        operation, and task wakeups would dominate its cost apart from the disk.
         """
         self.barriers += 1
         if self.is_durable:
@@ -140,21 +144,21 @@ class Durability:
             self._sync_soon()
 
     def gather(self) -> None:
-        """As GatheredSyncs."""
+        """Implement `GatheredSyncs.gather`."""
         self._gathers = True
 
     def sync_gathered(self) -> None:
-        """As GatheredSyncs."""
+        """Implement `GatheredSyncs.sync_gathered`."""
         self._gathers = False
         if self._waiting and not self._syncing and (result := self._sync_patiently(_nothing)) is not None:
             self._synced(result, _nothing)
 
     def sync_beside(self, pump: Callable[[], None]) -> None:
-        """As GatheredSyncs."""
+        """Implement `GatheredSyncs.sync_beside`."""
         self._is_expected = True
         try:
             pump()
-        finally:  # a sync that nobody takes note of would count as under way for ever
+        finally:  # an uncollected sync would count as in progress forever
             beside, self._beside, self._is_expected = self._beside, None, False
             if beside is not None:
                 self._applied_at = perf_counter()
@@ -162,11 +166,11 @@ class Durability:
                     self._synced(result, _nothing)
 
     def hurry(self) -> None:
-        """As GatheredSyncs."""
+        """Implement `GatheredSyncs.hurry`."""
         self._is_hurried = True
 
     def appended(self) -> None:
-        """Entries are in the log that count without a sync, and are about to be applied."""
+        """Start a sync, if one was requested, for entries that commit without one and are about to be applied."""
         is_waited_for = self._is_expected and self.is_quick
         is_hurried, self._is_hurried = self._is_hurried, False
         if self._syncing or not (is_waited_for or is_hurried):
@@ -182,15 +186,15 @@ class Durability:
             self._beside = self._begin_sync(sync, _nothing)
         else:
             self._start(sync, _nothing)
-        begun.acquire(timeout=_QUICK_S)  # else the thread would not get the interpreter's lock until all is applied
+        begun.acquire(timeout=_QUICK_S)  # otherwise the thread would not get the GIL until everything is applied
 
     def _sync_soon(self) -> None:
-        """Begin a sync in a thread, unless one is under way: its end begins the next."""
+        """Start a sync in a thread unless one is running, in which case its completion starts the next."""
         if not self._syncing:
             self.sync(_nothing)
 
     def sync(self, done: Callable[[], None]) -> None:
-        """Make all that is in the log durable, in a thread, and call `done` from a later turn; not if it fails."""
+        """Sync the log in a thread and, on success, call `done` in a later turn."""
         self._start(self._timed_sync, done)
 
     def _start(self, sync: Callable[[], None], done: Callable[[], None]) -> None:
@@ -204,23 +208,24 @@ class Durability:
 
     @property
     def is_quick(self) -> bool:
-        """Whether the log's disks are so quick that it takes longer to let a thread wait for them."""
+        """Whether the log's disks are so fast that blocking on a sync is cheaper than a thread callback."""
         return self._usual_sync_s < _QUICK_S
 
     @property
     def hangs(self) -> bool:
-        """Whether the sync of sync_at_once() takes longer than a disk that works should."""
+        """Whether the sync started by `sync_at_once()` is taking longer than a working disk should."""
         return self._awaited_since is not None and trio.current_time() - self._awaited_since > _HANG_S
 
     def sync_here(self) -> None:
-        """Make all that is in the log durable. Blocks. Raises WalFault."""
+        """Sync the log in the calling thread. Blocks, and may raise WalFault."""
         self.syncs += 1
         self._timed_sync()
 
     def sync_at_once(self, done: Callable[[], None]) -> bool:
-        """Make all that is in the log durable, and wait for it as long as a quick disk takes: whether it is done.
+        """Sync the log, block for as long as a fast disk needs, and return whether the sync finished.
 
-        If not, it is as after sync(): a disk that was quick until now may hang, and the loop must not. Raises WalFault.
+        If it did not, it continues as in `sync()`, because even a fast disk can hang and the event loop must not.
+        Raises WalFault.
         """
 
         def is_done() -> None:
@@ -238,14 +243,14 @@ class Durability:
         return True
 
     def _sync_patiently(self, late: Callable[[], None]) -> Result[None] | None:
-        """What came of a sync, which still counts as under way; None: it takes longer, and is as sync(late)."""
+        """Return the result of a sync that the caller must account for, or None if it goes on as `sync(late)`."""
         if not self.is_quick:
             self.sync(late)
             return None
         return self._begin_sync(self._timed_sync, late).wait()
 
     def _begin_sync(self, sync: Callable[[], None], late: Callable[[], None]) -> _Patience:
-        """In a thread. Who calls this must wait for it."""
+        """Start a sync in a thread. The caller must call `wait()` on the result."""
         self._syncing += 1
         token = trio.lowlevel.current_trio_token()
         patience = _Patience()
@@ -258,7 +263,10 @@ class Durability:
         return patience
 
     def _sync_log(self) -> None:
-        """In a worker thread. How long the log is counts when that is durable: a crash between may leave it shorter."""
+        """Sync the log, then record its high-water mark, which must never exceed what is durable.
+
+        Runs in a worker thread.
+        """
         end = self._wal.end
         with DELAYS.during("log"):
             self._wal.sync()
@@ -269,12 +277,13 @@ class Durability:
         self._sync_log()
         ended = perf_counter()
         self.sync_times.add(ended - begun)
-        # A quick disk takes 20 ms now and then, as beside a flush: that must not outweigh the next twenty syncs.
+        # Cap the sample: a fast disk sometimes takes 20 ms, for example during a flush, and that must not outweigh the
+        # next twenty syncs.
         waited = min(ended - max(begun, self._applied_at), 2 * _QUICK_S)
         self._usual_sync_s += (waited - self._usual_sync_s) / _SLOWED
 
     async def sync_now(self) -> None:
-        """Return when all that is in the log is durable."""
+        """Wait until everything in the log is durable."""
         await trio.to_thread.run_sync(self._sync_log)
 
     def _synced(self, result: Result[None], done: Callable[[], None]) -> None:
@@ -289,7 +298,7 @@ class Durability:
         done()
 
     def _tell_durable(self) -> None:
-        """Also after a flush, which syncs the log as well."""
+        """Notify the waiters whose records are durable. Also called after a flush, which syncs the log too."""
         waiting = self._waiting
         while waiting and waiting[0][0] <= self._wal.synced_sequence:
             waiting.popleft()[1]()
@@ -300,24 +309,24 @@ class Durability:
 
     @property
     def is_behind(self) -> bool:
-        """Whether more is waiting to be flushed than memory should hold."""
+        """Whether unflushed changes exceed the memory limit."""
         store = self._store
         return store.pending_rows > _BEHIND_ROWS or store.pending_bytes > _BEHIND_BYTES
 
     async def catch_up(self) -> None:
-        """Wait while the state store is behind: its disk is slower than those who ask."""
+        """Wait until the state store's flush backlog is within its limit."""
         while self.is_behind:
             self._flush_wanted.set()
             await self._flushed.wait()
 
     def look(self) -> None:
-        """Flush soon, if enough is pending."""
+        """Request a flush if enough changes are pending."""
         if self._store.pending_rows > _FLUSH_ROWS or self._store.pending_bytes > _FLUSH_BYTES:
             self._flush_wanted.set()
 
     async def flush(self) -> None:
-        """Make the state store as durable as the log; then the log may forget."""
-        # A flush that was begun must end: shielded, and one at a time (invariant K2).
+        """Flush the state store, which allows the log to be truncated."""
+        # A flush must run to completion, and only one runs at a time (invariant K2).
         with trio.CancelScope(shield=True):
             async with self.flushing:
                 await self._flush()
@@ -333,32 +342,32 @@ class Durability:
         flushed.set()
 
     def _write_flush(self) -> None:
-        """In a worker thread: the store must not get ahead of the log."""
+        """Sync the log and then write the store, which must not get ahead of it. Runs in a worker thread."""
         self._sync_log()
         self._store.write_flush()
 
     async def release(self) -> None:
-        """Let the log forget what it need not keep."""
+        """Discard the log records that are no longer needed."""
         needed = self._forget(self._store.durable_index)
         await trio.to_thread.run_sync(self._wal.forget_before, self._positions.release(needed))
 
-    # The tasks
+    # Background tasks
 
     def fail(self, failure: BaseException) -> None:
-        """End it all."""
+        """Record a fatal failure, which `run()` then raises."""
         self._failure = self._failure or failure
         self._failed.set()
 
     @contextmanager
     def ending(self) -> Iterator[None]:
-        """A disk that fails in a turn that nobody asked for ends the process, from run()."""
+        """Pass disk failures in work that has no caller to `run()`, which terminates the process."""
         try:
             yield
-        except (Fault, NoSpace) as failure:  # the second: for the log
+        except (Fault, NoSpace) as failure:  # NoSpace: the log's disk is full
             self.fail(failure)
 
     async def run(self) -> None:
-        """Sync now and then, flush the store behind; what fails ends it all."""
+        """Sync the log periodically and flush the store in the background, until a failure occurs."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._sync_now_and_then)
@@ -367,7 +376,7 @@ class Durability:
                 if self._failure is not None:
                     raise self._failure
         finally:
-            # A sync that was begun must end before the log is closed.
+            # Running syncs must finish before the log is closed.
             with trio.CancelScope(shield=True):
                 while self._syncing:
                     await self._sync_ended.wait()
@@ -383,5 +392,5 @@ class Durability:
             with until_next_beat(_FLUSH_S):
                 await self._flush_wanted.wait()
             self._flush_wanted = trio.Event()
-            if self._store.applied_index != self._store.durable_index:  # else it would take the loop a turn for nothing
+            if self._store.applied_index != self._store.durable_index:  # avoid a needless event loop turn
                 await self.flush()

@@ -1,6 +1,6 @@
-"""Reads that miss nothing that anyone was told: by the leader's lease, or by asking a majority, once for all who wait.
+"""Linearizable reads, using the leader's lease or one shared ReadIndex round to a majority.
 
-A read that waits is told once: that it may be served from this node's state, or that no leader answered in time.
+Each waiting read gets exactly one callback: either it may be served from the local state, or no leader replied in time.
 """
 
 import heapq
@@ -19,14 +19,14 @@ from dwd.raft.node import RaftNode
 from dwd.raft.types import ReadAnswer, ReadContext
 from dwd.services.consensus.standing import Standing
 
-WAIT_S_MAX: Final = 10.0  # fail: no service waits longer for a leader's word
-MOUNT_WAIT_S_MAX: Final = 120.0  # fail: a mount gives up by itself, by default after 30 s
-_WAITING_MAX: Final = 65_536  # refuse: reads of all mounts together
+WAIT_S_MAX: Final = 10.0  # fail: longest time that a service waits for the leader
+MOUNT_WAIT_S_MAX: Final = 120.0  # fail: a mount applies its own timeout, 30 s by default
+_WAITING_MAX: Final = 65_536  # refuse: waiting reads across all mounts
 
 
 @attrs.define(eq=False)
 class _Waiting:
-    """A read."""
+    """A waiting read."""
 
     done: Callable[[], None]
     failed: Callable[[], None]
@@ -35,7 +35,7 @@ class _Waiting:
 
 @attrs.define
 class _Asked:
-    """Those who share a question, and how long ago it was asked."""
+    """The reads that share one ReadIndex request, and the age of that request."""
 
     reads: list[_Waiting]
     ticks: int = 0
@@ -43,14 +43,15 @@ class _Asked:
 
 
 class FreshReads:
-    """The reads of one node that wait for something. In a group of one none does."""
+    """The queue of one node's pending linearizable reads. Reads never wait in a single-node group."""
 
     def __init__(
         self, node: RaftNode, store: DurableStore, standing: Standing, clock: SteadyClock, urge: Callable[[], None]
     ) -> None:
-        """`urge` lets consensus take a turn.
+        """Initialize the queue. `urge` makes consensus process pending work.
 
-        What is applied the store says: the core counts a snapshot's entries before the snapshot is installed.
+        The applied index comes from the store, because the Raft node counts a snapshot's entries as applied before the
+        snapshot is installed.
         """
         self._node = node
         self._store = store
@@ -59,19 +60,19 @@ class FreshReads:
         self._urge = urge
         self._new: list[_Waiting] = []
         self._asked: dict[ReadContext, _Asked] = {}
-        self._due: list[tuple[LogIndex, int, _Waiting]] = []  # a heap, by the index that they wait for
+        self._due: list[tuple[LogIndex, int, _Waiting]] = []  # heap ordered by the awaited index
         self._order = count()
         self._waiting = 0
-        self.served = 0  # at once: by the lease, the leader's own or what it lends
-        self.asked = 0  # that had to wait, for a majority's word or for what this node had not applied
+        self.served = 0  # reads served immediately under the leader's or a follower's lease
+        self.asked = 0  # reads that waited for a majority or for the local apply
 
     @property
     def are_waiting(self) -> bool:
-        """Whether any read waits."""
+        """Whether any read is waiting."""
         return self._waiting > 0
 
     def may_serve(self) -> bool:
-        """Whether a read may be served from the state right now and miss nothing."""
+        """Return whether a linearizable read can be served from the local state right now."""
         if self._standing.alone:
             return True
         index = self._node.lease_read(self._clock.now_ns())
@@ -79,7 +80,7 @@ class FreshReads:
 
     @property
     def silence_s(self) -> float:
-        """How long no leader's word has come: so old may be what is read here without asking."""
+        """Seconds since the last message from a leader, as a measure of how stale a local read may be."""
         return self._standing.leaderless_s
 
     def when_fresh(
@@ -90,9 +91,10 @@ class FreshReads:
         lease: bool = True,
         within_s: float = MOUNT_WAIT_S_MAX,
     ) -> None:
-        """Call `done` when the state misses nothing that anyone was told before now; at once, where that is known.
+        """Call `done` once the state includes everything acknowledged so far, immediately if that is known.
 
-        All who ask before the next turn share one question. Without `lease` no clock is trusted. Raises Overloaded.
+        Reads queued before the next turn share one request. With `lease` false, no clock is trusted. `failed` is called
+        on timeout. Raises Overloaded.
         """
         if self._standing.alone:
             done()
@@ -107,7 +109,7 @@ class FreshReads:
             heapq.heappush(self._due, (index, next(self._order), self._admit(done, failed, within_s)))
 
     async def barrier(self, *, lease: bool = True) -> None:
-        """Return when the state misses nothing that anyone was told before now. Raises Unreachable, Overloaded."""
+        """Wait until the state includes everything acknowledged so far. Raises Unreachable or Overloaded."""
         told = trio.Event()
         failures: list[bool] = []
 
@@ -119,19 +121,19 @@ class FreshReads:
         self._urge()
         await told.wait()
         if failures:
-            raise Unreachable("no node that leads answers: most nodes of the cluster are down, or cannot be reached")
+            raise Unreachable("no leader is responding: a majority of the cluster's nodes are down or unreachable")
 
     def _admit(self, done: Callable[[], None], failed: Callable[[], None], within_s: float) -> _Waiting:
         if self._waiting >= _WAITING_MAX:
-            raise Overloaded(f"{self._waiting} reads wait for a leader")
+            raise Overloaded(f"{self._waiting} reads are already waiting for a leader")
         self._waiting += 1
         self.asked += 1
         return _Waiting(done, failed, trio.current_time() + within_s)
 
-    # What consensus tells
+    # Calls from consensus
 
     def ask(self) -> None:
-        """Ask for all who want to, if there is a leader; else they wait for one."""
+        """Issue one ReadIndex request for all new reads. Without a leader, they stay queued."""
         if not self._new:
             return
         try:
@@ -142,7 +144,7 @@ class FreshReads:
         self._asked.setdefault(context, _Asked([])).reads += new
 
     def answered(self, answers: tuple[ReadAnswer, ...]) -> None:
-        """Answers have come, and perhaps more is applied."""
+        """Record ReadIndex replies and release the reads whose index has been applied."""
         for answer in answers:
             asked = self._asked.pop(answer.context, None)
             if asked is None:
@@ -157,7 +159,7 @@ class FreshReads:
             read.done()
 
     def answer_all(self) -> None:
-        """This node is alone now: nobody else was told anything that it has not applied."""
+        """Release all reads, because this node is now the only member and has applied all that was acknowledged."""
         if not self._waiting:
             return
         asked = (read for asked in self._asked.values() for read in asked.reads)
@@ -168,7 +170,7 @@ class FreshReads:
             read.done()
 
     def tick(self) -> None:
-        """A tick has passed: what was not answered in an election's time is asked anew, and nobody waits too long."""
+        """Retry requests that are unanswered after an election timeout, and fail reads past their deadline."""
         for context, asked in tuple(self._asked.items()):
             asked.ticks += 1
             if asked.ticks > ELECTION_TICKS:

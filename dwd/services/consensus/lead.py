@@ -1,9 +1,9 @@
-"""The lead under which a task works: what a task of the leader decides counts only in the term in which it began.
+"""Leader term context: decisions of a leader task are valid only in the term in which it started.
 
-Rules: `Standing.while_leading` gives each task that it starts a lead, and whatever that task starts has it too, without
-naming it (a context variable: nobody can forget it). What such a task asks for is logged by this node in that term, or
-never (routing.py), so whoever leads next has applied all of it before it looks. What lies on a brick is taken away only
-while the lead holds: the next leader may have put it there, and named it.
+`Standing.while_leading` attaches a `Lead` to each task that it starts. Child tasks inherit it through a context
+variable, so it cannot be omitted by mistake. Operations proposed by such a task are logged by this node in that term or
+not at all (see `dwd.services.metadata.routing`), so the next leader has applied all of them before it acts. Shards may
+be deleted from a brick only while the leadership holds, because the next leader may have written and referenced them.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,15 +15,15 @@ import attrs
 
 from dwd.model.ids import Term
 
-ANYBODYS: Final = Term(0)  # decided by no leader as such: it counts whoever logs it
+ANYBODYS: Final = Term(0)  # not a leader's decision, so valid under any leader
 
 
 @attrs.frozen
 class Lead:
-    """Of this node, in one term."""
+    """This node's leadership in one term."""
 
     term: Term
-    holds: Callable[[], bool]  # as far as is known here; one that was lost never holds again
+    holds: Callable[[], bool]  # based on local knowledge; once false, it stays false
 
 
 _LEAD: Final[ContextVar[Lead | None]] = ContextVar("lead", default=None)
@@ -31,7 +31,7 @@ _LEAD: Final[ContextVar[Lead | None]] = ContextVar("lead", default=None)
 
 @contextmanager
 def under(lead: Lead) -> Iterator[None]:
-    """Tasks that are started here work under a lead."""
+    """Run the block, and the tasks started in it, under the given leadership."""
     before = _LEAD.set(lead)
     try:
         yield
@@ -40,12 +40,12 @@ def under(lead: Lead) -> Iterator[None]:
 
 
 def deciding_term() -> Term:
-    """The term in which this task decides as the leader, or ANYBODYS."""
+    """Return the term in which the current task acts as leader, or ANYBODYS."""
     lead = _LEAD.get()
     return ANYBODYS if lead is None else lead.term
 
 
 def still_holds() -> bool:
-    """Whether the lead under which this task works is not over; a task without one has none to lose."""
+    """Return whether the current task's leadership still holds. True for a task that has none."""
     lead = _LEAD.get()
     return lead is None or lead.holds()

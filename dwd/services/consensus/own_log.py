@@ -1,6 +1,6 @@
-"""Who waits until entries are on the disk of the node that leads: before most nodes have them, and they count.
+"""Waiters for entries to become durable on the leader's own disk, before they are committed.
 
-Bound: each waits for entries of its own, and a leader takes only so many that are not applied.
+The queue is bounded because each waiter has its own entries and the leader limits the number of unapplied entries.
 """
 
 from collections import deque
@@ -13,21 +13,24 @@ from dwd.raft.node import RaftNode
 
 
 class OwnLog:
-    """Of one group, in the order of its log."""
+    """One group's waiters for local durability, in log order."""
 
     def __init__(self, node: RaftNode, when_durable: Callable[[Callable[[], None]], None]) -> None:
-        """`when_durable` is for a sole voter, whose log is synced when somebody asks; others write none without."""
+        """Initialize the queue.
+
+        `when_durable` matters only for a sole voter, whose log is synced on demand. Other nodes sync every write.
+        """
         self._node = node
         self._when_durable = when_durable
         self.waiting: deque[tuple[Term, LogIndex, Callable[[bool], None]]] = deque()
 
     def when_written(self, done: Callable[[bool], None]) -> None:
-        """Call `done` once: with True when all that was proposed so far is durable here; False: the lead is lost."""
+        """Call `done` once: with True when all proposals so far are durable here, or False if leadership is lost."""
         self.waiting.append((self._node.term, self._node.log.last_index, done))
         self.look()
 
     def look(self) -> None:
-        """The log may have been written, or another node may lead, whose entries take the place of ours."""
+        """Release the waiters whose entries have been written, or fail them if leadership was lost."""
         node = self._node
         while self.waiting:
             term, index, done = self.waiting[0]

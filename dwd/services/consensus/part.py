@@ -1,4 +1,4 @@
-"""Which node this is, and what part it has in its group at the moment."""
+"""The identity of this node and its current role in the group."""
 
 from collections.abc import Callable
 from typing import Final
@@ -11,11 +11,11 @@ from dwd.model.ids import NodeId
 
 @attrs.frozen
 class Part:
-    """What services ask of it."""
+    """The node id and role checks that services need."""
 
     node: NodeId
-    leads: Callable[[], bool]  # and its state is current
-    is_alone: Callable[[], bool]  # the only member, and nobody is joining
+    leads: Callable[[], bool]  # is the leader, and its state is current
+    is_alone: Callable[[], bool]  # is the only member, and no node is joining
 
 
 ALONE: Final = Part(FIRST_NODE, lambda: True, lambda: True)

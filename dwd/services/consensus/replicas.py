@@ -1,4 +1,4 @@
-"""What consensus needs of the world when there are other nodes, and how patient it is. Alone it needs none of it."""
+"""Dependencies and timing parameters of consensus in a multi-node group, with single-node stubs."""
 
 from collections.abc import Collection, Sequence
 from typing import Final
@@ -13,64 +13,64 @@ from dwd.ports import Outbox, ReachKeeper, ReplicaCalls, SnapshotShelf, SteadyCl
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.types import Message
 
-TICK_S: Final = 0.06  # a leader is missed after ten to twenty of these
-LEASE_NS: Final = int(ELECTION_TICKS * TICK_S * 1e9)  # what every RaftNode of every group is made with, also when alone
-RESTING_NS: Final = 4 * LEASE_NS  # so long before a start no node of a group of one served a read
+TICK_S: Final = 0.06  # the election timeout is ten to twenty ticks
+LEASE_NS: Final = int(ELECTION_TICKS * TICK_S * 1e9)  # used by every RaftNode, even in a single-node group
+RESTING_NS: Final = 4 * LEASE_NS  # a single-node group assumes that no lease was in use for this long before startup
 
 
 @attrs.frozen
 class Replicas:
-    """The other nodes, and this node's clock and snapshots."""
+    """Access to the other nodes, and this node's clock and snapshot storage."""
 
     outbox: Outbox
     calls: ReplicaCalls
     clock: SteadyClock
-    shelf: SnapshotShelf | None  # None: nobody will ever need a snapshot of this node
+    shelf: SnapshotShelf | None  # None if this node never needs to serve snapshots
     policy: SnapshotPolicy = attrs.field(factory=SnapshotPolicy)
     tick_s: float = TICK_S
-    hash_entries: int = 4096  # of the log: how often replicas compare what they made of it
-    reach: ReachKeeper = attrs.field(factory=lambda: NowhereElse())  # noqa: PLW0108 - it stands below
-    version: str = ""  # of the program, and of its sources that write rows: only replicas of one compare their rows
+    hash_entries: int = 4096  # replicas compare state hashes every this many log entries
+    reach: ReachKeeper = attrs.field(factory=lambda: NowhereElse())  # noqa: PLW0108  # defined below
+    version: str = ""  # identifies the program and its row-writing sources; rows are compared only within one version
 
 
 class Nobody:
-    """No other nodes (ports.Outbox, ports.ReplicaCalls)."""
+    """Single-node stub for `ports.Outbox` and `ports.ReplicaCalls`."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Never."""
-        raise InvariantViolated(f"S2: a group of one has nobody to write to: {len(messages)} messages")
+        """Raise InvariantViolated, because there are no peers."""
+        raise InvariantViolated(f"S2: a single-node group has no peers, but tried to send {len(messages)} messages")
 
     async def snapshot_chunk(self, node: NodeId, snapshot: bytes, offset: int) -> bytes:  # noqa: ARG002
-        """Never."""
+        """Raise Unreachable, because there are no peers."""
         raise Unreachable(f"there is no node {node}")
 
     async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:  # noqa: ARG002
-        """Never."""
+        """Raise Unreachable, because there are no peers."""
         raise Unreachable(f"there is no node {node}")
 
     async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:  # noqa: ARG002
-        """Never."""
+        """Raise Unreachable, because there are no peers."""
         raise Unreachable(f"there is no node {node}")
 
 
 class NowhereElse:
-    """No second place: a damaged log is the end (ports.ReachKeeper)."""
+    """A `ports.ReachKeeper` that stores no high-water mark, so a damaged log cannot be recovered."""
 
     def want(self, term: Term, *, sole: bool) -> None:
-        """Nothing is kept."""
+        """Do nothing."""
 
     def begin(self, end: WalEnd) -> None:
-        """Nothing is kept."""
+        """Do nothing."""
 
     def keep(self, end: WalEnd) -> None:
-        """Nothing is kept."""
+        """Do nothing."""
 
 
 class StandingClock:
-    """The clock of a group without leases (ports.SteadyClock)."""
+    """A constant `ports.SteadyClock` for a group that does not use leases."""
 
     def now_ns(self) -> int:
-        """Always the same."""
+        """Return 0."""
         return 0
 
 

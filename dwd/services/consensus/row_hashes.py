@@ -1,8 +1,8 @@
-"""A hash of the rows that apply has written since a window of the log began.
+"""Hash of the rows written by apply since the start of a log window.
 
-Replicas flush at different entries, so their batches cannot be compared. Rows are collected beside them instead, and
-hashed now and then, at the same entries everywhere: by key, and as they are by then. So the order of a command's writes
-does not count, and a row that every command changes costs once.
+Replicas flush at different entries, so their flush batches cannot be compared. Rows are collected separately instead
+and hashed at the same entries on every replica, in key order and with their latest values. The order of a command's
+writes therefore does not matter, and a row that every command changes is hashed only once per interval.
 """
 
 from typing import Final
@@ -17,27 +17,27 @@ _encoder: Final = msgspec.msgpack.Encoder()
 
 
 class RowHashes:
-    """Of one replica. A hash begins with a mark of the program's version: another may write the same in other bytes."""
+    """One replica's row hash. It is prefixed with a version tag, as versions may encode rows differently."""
 
     def __init__(self, store: DurableStore, version: str) -> None:
         self._store = store
         self._version = xxh3_64_digest(version.encode())
         self._rows: dict[bytes, bytes | None] = {}  # since the last fold()
-        self._hash: xxh3_128 | None = None  # None: the beginning of the window was missed
+        self._hash: xxh3_128 | None = None  # None if the start of the window was missed
 
     def begin(self) -> None:
-        """The next entry is the first of a window."""
+        """Start a new window at the next entry."""
         self._hash = xxh3_128()
         self._store.collect(self._rows)
 
     def forget(self) -> None:
-        """Nothing is collected until the next window."""
+        """Stop collecting rows until the next window."""
         self._hash = None
         self._rows.clear()
         self._store.collect(None)
 
     def fold(self) -> bytes:
-        """What the window has come to so far; empty: not known."""
+        """Fold in the collected rows and return the window's hash so far, or empty bytes if unknown."""
         if self._hash is None:
             return b""
         keys = sorted(self._rows)  # quicker than sorting pairs
@@ -47,5 +47,5 @@ class RowHashes:
 
 
 def are_comparable(one: bytes, other: bytes) -> bool:
-    """Whether both are known, and of one version."""
+    """Return whether both hashes are known and come from the same version."""
     return bool(one) and one[:_VERSION_BYTES] == other[:_VERSION_BYTES]

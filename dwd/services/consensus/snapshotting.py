@@ -1,13 +1,14 @@
-"""Snapshots of the state for followers whose log ends before ours begins: taken, given away, fetched, installed.
+"""Raft snapshots for followers that lag behind the retained log: creation, transfer and installation.
 
-Only the manifest travels in a Raft message. A follower fetches the content first, verifies it and makes it durable, and
-only then lets the core know of the message. In a group of one nothing of this happens.
+A Raft message carries only the manifest. The follower fetches the content, verifies it and makes it durable before
+passing the message to the Raft node. A single-node group takes no snapshots.
 
-The log in the file reaches back to the snapshot before the newest: a start that finds the state store damaged goes on
-from either. The log in memory has only a margin before the newest.
+The WAL reaches back to the second-newest snapshot, so that startup can rebuild a damaged state store from either
+snapshot. The in-memory log keeps only a margin of entries before the newest.
 
-A follower that finds a content damaged begins again; nothing else tells the giver. So one that is begun more often than
-there are followers, or cannot be read, is checked; if it is damaged, a new one takes its place.
+A follower that receives corrupt content restarts the transfer, and the sender gets no other signal. A snapshot is
+therefore verified if it cannot be read, or if more transfers have started than there are followers. If it is damaged, a
+new one replaces it.
 """
 
 import logging
@@ -30,8 +31,8 @@ from dwd.services.consensus.durability import Durability
 from dwd.services.consensus.replicas import Replicas
 from dwd.services.consensus.standing import Standing
 
-_RETRY_S: Final = 60.0  # after a disk had no room for one
-_PATIENCE: Final = 4  # times the policy's amounts, while a follower is in the midst of fetching the last one
+_RETRY_S: Final = 60.0  # retry delay after a failed snapshot, such as on a full disk
+_PATIENCE: Final = 4  # multiplies the policy's thresholds while a follower is fetching a snapshot
 _LOOK_S: Final = 30.0
 _FETCH_RETRY_S: Final = 1.0
 
@@ -40,7 +41,7 @@ _log = logging.getLogger(__name__)
 
 @attrs.frozen
 class Shell:
-    """What the parts of consensus share."""
+    """The objects shared by the components of consensus."""
 
     node: RaftNode
     store: DurableStore
@@ -51,16 +52,16 @@ class Shell:
 
 @attrs.frozen
 class Steps:
-    """What the task of snapshots asks consensus to do."""
+    """Callbacks from the snapshot tasks into consensus."""
 
-    write: Callable[[Ready], None]  # put the record into the log
-    installed: Callable[[Ready], None]  # go on with what is left of this Ready
-    receive: Callable[[InstallSnapshot], None]  # its content is here now
-    compare: Callable[[LogIndex], Awaitable[None]]  # what replicas made of the log up to here
+    write: Callable[[Ready], None]  # append the record to the log
+    installed: Callable[[Ready], None]  # finish processing this Ready
+    receive: Callable[[InstallSnapshot], None]  # redeliver the message once its content is stored
+    compare: Callable[[LogIndex], Awaitable[None]]  # compare the replicas' state hashes up to this index
 
 
 class Snapshotting:
-    """The snapshots of one replica."""
+    """The snapshot manager of one replica."""
 
     def __init__(self, shell: Shell, replicas: Replicas, steps: Steps) -> None:
         self._shell = shell
@@ -69,16 +70,16 @@ class Snapshotting:
         self._policy: SnapshotPolicy = replicas.policy
         self._shelf: SnapshotShelf | None = replicas.shelf
         self._steps = steps
-        self._bytes = 0  # of commands applied since the last one
+        self._bytes = 0  # size of the commands applied since the last snapshot
         self._taken_at = 0.0
-        self._kept = (LogIndex(0), LogIndex(0))  # the entries that the older and the newest reach to; 0: not known
-        self._begun = 0  # fetches of the offered one
-        self._doubted: Manifest | None = None  # is offered, and is to be checked
-        self._take = trio.Event()  # replaced when it was heeded
+        self._kept = (LogIndex(0), LogIndex(0))  # indexes of the previous and newest snapshots; 0 if unknown
+        self._begun = 0  # transfers started for the offered snapshot
+        self._doubted: Manifest | None = None  # the offered snapshot, if it needs verification
+        self._take = trio.Event()  # replaced after each wakeup
         self._fetch = trio.Event()
-        self._wanted: InstallSnapshot | None = None  # whose content is being fetched
-        self._here = b""  # whose content was fetched last
-        self._shelving = trio.Lock()  # a shelf is for one thread: one that prunes must not meet one that names
+        self._wanted: InstallSnapshot | None = None  # the message whose content is being fetched
+        self._here = b""  # id of the last snapshot fetched
+        self._shelving = trio.Lock()  # one thread at a time: pruning must not race with adding a snapshot
         self._install = trio.Event()
         self._to_install: Ready | None = None
         self.on_replaced: list[Callable[[], None]] = []
@@ -86,16 +87,16 @@ class Snapshotting:
 
     @property
     def newest(self) -> LogIndex:
-        """The entry that the newest one reaches to; 0: there is none."""
+        """The last index covered by the newest snapshot, or 0 if there is none."""
         offered = self._node.log.offered
         return offered.index if offered is not None else LogIndex(0)
 
     def applied(self, size: int) -> None:
-        """A command of this size was applied, in a group of several."""
+        """Record that a command of `size` bytes was applied in a multi-node group."""
         self._bytes += size
 
     def look(self) -> None:
-        """Take one soon, if it is time."""
+        """Request a snapshot if one is due."""
         if self._is_due(trio.current_time()):
             self._take.set()
 
@@ -112,11 +113,11 @@ class Snapshotting:
 
     @property
     def _is_fetching(self) -> bool:
-        """Whether a follower is in the midst of fetching one, and will then ask for the log behind it."""
+        """Whether a follower is fetching a snapshot and will then need the entries after it."""
         return any(progress.state is ProgressState.SNAPSHOT for progress in self._node.progress.values())
 
     def needed_from(self, durable: LogIndex) -> LogIndex:
-        """Let the core forget what nobody is expected to ask for; the log in the file is needed from here on."""
+        """Compact the in-memory log, and return the index from which the WAL is still needed."""
         node = self._node
         if self._shell.standing.alone:
             node.compact(durable)
@@ -125,10 +126,10 @@ class Snapshotting:
             node.compact(LogIndex(max(0, min(durable, self.newest - self._policy.trailing))))
         return LogIndex(min(durable, node.log.base_index, self._kept[0]))
 
-    # Giving away
+    # Serving
 
     async def chunk(self, snapshot: bytes, offset: int) -> bytes:
-        """Some of a snapshot's content, for a follower; none at its end. Raises NothingToDo: it has gone."""
+        """Return a chunk of a snapshot for a follower, empty at the end. Raises NothingToDo if it is gone."""
         if self._shelf is None:
             raise NothingToDo("this node has no snapshots")
         try:
@@ -159,18 +160,18 @@ class Snapshotting:
         async with self._shelving:
             content = await trio.to_thread.run_sync(shelf.find_whole, doubted.id)
         if content is None:
-            self._kept = (self._kept[0], self._kept[0])  # the next one has the older one before it
+            self._kept = (self._kept[0], self._kept[0])  # the next snapshot's predecessor is the older one
             self._node.withdraw_snapshot(doubted)
         elif not await trio.to_thread.run_sync(shelf.has_sound_rows, content, abandon_on_cancel=True):
             raise CorruptStore(
-                "a row of this node's state store has rotted, and others refuse its snapshots; "
-                "stop it, move the folder `store` out of its data folder, and start it"
+                "a row in this node's state store is corrupt, and other nodes reject its snapshots; stop the "
+                "node, move the directory `store` out of its data directory, and start it again"
             )
 
-    # The tasks
+    # Background tasks
 
     async def run(self) -> None:
-        """Never returns."""
+        """Run the snapshot tasks. Never returns."""
         if self._shelf is None:
             await trio.sleep_forever()
             return
@@ -183,7 +184,7 @@ class Snapshotting:
             nursery.start_soon(self._install_loop, self._shelf)
 
     async def _offer_newest(self, shelf: SnapshotShelf) -> None:
-        """One of before this start, if it is whole."""
+        """Offer the newest snapshot from before this start, if it is intact."""
         manifest = await trio.to_thread.run_sync(shelf.newest)
         if manifest is None:
             return
@@ -203,7 +204,7 @@ class Snapshotting:
                     await self._take_one(shelf)
                     self.problems = []
             except (StoreFailed, CorruptStore) as fault:
-                self.problems = [f"no snapshot of the metadata could be taken: {fault}"]
+                self.problems = [f"could not take a metadata snapshot: {fault}"]
                 _log.error("%s", self.problems[0])
                 await trio.sleep(_RETRY_S)
 
@@ -211,18 +212,18 @@ class Snapshotting:
         self._bytes = 0
         await self._shell.durability.flush()
         compared = self._shell.store.durable_index
-        await self._steps.compare(compared)  # a state that is wrong is not handed on
+        await self._steps.compare(compared)  # avoid propagating a diverged state
         async with self._shelving:
             try:
                 draft = await trio.to_thread.run_sync(shelf.draft, abandon_on_cancel=True)
-            except trio.Cancelled:  # this node stops: it does not wait for a copy that takes its time
+            except trio.Cancelled:  # shutting down: do not wait for a slow copy
                 shelf.stop()
                 raise
-        if draft.applied > compared:  # another flush came between
+        if draft.applied > compared:  # another flush happened in between
             await self._steps.compare(draft.applied)
         log = self._node.log
         term = log.term(draft.applied)
-        if term is None or draft.applied <= self.newest:  # another's snapshot took the place of the state meanwhile
+        if term is None or draft.applied <= self.newest:  # a received snapshot replaced the state meanwhile
             async with self._shelving:
                 await trio.to_thread.run_sync(shelf.discard, draft)
             return
@@ -238,7 +239,7 @@ class Snapshotting:
     # Fetching
 
     def has_content(self, message: InstallSnapshot) -> bool:
-        """Whether the core may know of this message now; if not, its content is fetched, and then it comes again."""
+        """Return whether the Raft node may see this message now. If not, fetch its content and redeliver it."""
         log, manifest = self._node.log, message.manifest
         if manifest.index <= log.committed or log.term(manifest.index) == manifest.term or manifest.id == self._here:
             return True
@@ -257,7 +258,7 @@ class Snapshotting:
             try:
                 await self._fetch_content(shelf, message)
             except DwError as failure:
-                _log.warning("the snapshot of entry %d could not be fetched: %s", message.manifest.index, failure)
+                _log.warning("could not fetch the snapshot at entry %d: %s", message.manifest.index, failure)
                 await trio.sleep(_FETCH_RETRY_S)
             else:
                 self._here = message.manifest.id
@@ -281,7 +282,7 @@ class Snapshotting:
     # Installing
 
     def install(self, ready: Ready) -> None:
-        """Let the snapshot of a Ready take the place of the state; consensus waits."""
+        """Start replacing the state with the snapshot in `ready`. Consensus waits until that is done."""
         self._to_install = ready
         self._install.set()
 
@@ -298,22 +299,22 @@ class Snapshotting:
         await self._shell.durability.sync_now()
         await self._replace_state(shelf, manifest)
         self._bytes = 0
-        self._kept = (manifest.index, manifest.index)  # the log goes on from no older one
+        self._kept = (manifest.index, manifest.index)  # the log no longer connects to any older snapshot
         self._steps.installed(ready)
         self._offer(manifest)
         await self._shell.durability.release()
 
     async def _replace_state(self, shelf: SnapshotShelf, manifest: Manifest) -> None:
-        """The record is durable: what is begun here is finished at the next start, if it must be."""
+        """Replace the state store. The WAL record is durable, so startup completes an interrupted replacement."""
         store = self._shell.store
         async with self._shell.durability.flushing:
             path = await trio.to_thread.run_sync(shelf.find, manifest.id)
             if path is None:
-                raise CorruptStore(f"the snapshot of entry {manifest.index} was here, and has gone")
+                raise CorruptStore(f"the snapshot at entry {manifest.index} was received but is now missing")
             await trio.to_thread.run_sync(store.write_replacement, path)
             store.end_replacement()
         invariant(store.applied_index == manifest.index, "K4", (store.applied_index, manifest))
         self._shell.state.reload()
-        _log.warning("this node was far behind: it goes on from a snapshot of the state after entry %d", manifest.index)
+        _log.warning("this node was far behind and has been restored from the snapshot at entry %d", manifest.index)
         for replaced in self.on_replaced:
             replaced()

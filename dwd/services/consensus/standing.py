@@ -1,4 +1,4 @@
-"""Where this node stands in its group: who leads, who belongs to it, and since when others have been silent."""
+"""This node's view of its Raft group: the leader, the membership and when each peer was last heard."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn
@@ -18,7 +18,7 @@ _NEVER: Final = float("-inf")
 
 @attrs.frozen
 class Position:
-    """What others wait for a change of."""
+    """The part of the group status whose changes wake waiting tasks."""
 
     term: Term
     role: Role
@@ -29,40 +29,41 @@ class Position:
 
 
 class Standing:
-    """What `changed` tells of; look() finds it out after each turn."""
+    """The group status. `look()` refreshes it after each turn and signals changes through `changed`."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._heard: dict[NodeId, float] = {}
-        self._last_answer = NOBODY  # of a follower
+        self._last_answer = NOBODY  # the follower that replied last
         self._members = node.configuration
-        self.alone = self.is_sole  # and all of before is done: nobody else is to be asked or told anything
-        self.on_alone: Callable[[], None] = lambda: None  # called when it has become so
+        self.alone = self.is_sole  # sole member with all earlier work applied: no peer is involved
+        self.on_alone: Callable[[], None] = lambda: None  # called when `alone` becomes true
         self.changed = trio.Event()  # replaced whenever it is set
         self.now = self._position()
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads and has applied an entry of its own term: then its state is current."""
+        """Whether this node is the leader and has applied an entry of its own term, so its state is current."""
         return self.now.leads
 
     @property
     def leader(self) -> NodeId:
-        """Who leads, as far as is known; 0: nobody."""
+        """The id of the leader, or 0 if unknown."""
         return self.now.leader
 
     @property
     def is_sole(self) -> bool:
-        """Whether it is the one member by the last word in its log: then an entry counts before it is synced."""
+        """Whether the latest configuration has only this node, so that entries commit before they are synced."""
         members = self._node.configuration
         others = members.voters != (self._node.id,) or members.outgoing or members.learners
         return not others and not self._node.recovering
 
     def look(self) -> bool:
-        """See whether something has changed since, and tell. In a group of one nothing does.
+        """Refresh the status, signal any change, and return whether there was one.
 
-        The last of several is alone once it leads and has applied that: until then it may have to stand for election,
-        and others may have been told of entries that are not in its state yet.
+        Nothing changes in a single-node group. The last remaining member of a larger group becomes `alone` only once it
+        is the leader and has applied that configuration. Until then it may need an election, and other nodes may have
+        acknowledged entries that it has not yet applied.
         """
         if self.alone and self.now.leads and self.now.settled and self._node.configuration is self._members:
             return False
@@ -83,14 +84,14 @@ class Standing:
         return True
 
     def _is_as_before(self) -> bool:
-        """Of a group at rest, without the work of finding all out: this is asked at every turn."""
+        """Return whether a steady group is unchanged. This is a fast path, since it runs on every turn."""
         node, now = self._node, self.now
         is_same = now.term == node.term and now.role is node.role and now.leader == node.leader
         at_rest = now.settled and (now.leads or now.role is not Role.LEADER)
         return is_same and at_rest and node.configuration is self._members and not self.is_sole
 
     def hear(self, message: Message) -> None:
-        """Note who is alive: the leader, by what only leaders say, and its followers, by their answers."""
+        """Record liveness: of the leader from its appends, heartbeats and snapshots; of followers from replies."""
         match message:
             case Append() | Heartbeat() | InstallSnapshot() if message.sender == self._node.leader:
                 self._heard[message.sender] = trio.current_time()
@@ -102,17 +103,17 @@ class Standing:
                 pass
 
     def silence_s(self, node: NodeId) -> float:
-        """How long nothing was heard of a node."""
+        """Return the seconds since the last message from a node."""
         return trio.current_time() - self._heard.get(node, _NEVER)
 
     def waited(self, seconds: float, *, still: bool = False) -> None:
-        """A decision has waited so long for another node, or `still` waits; a node that is alone waits for none."""
+        """Record that an operation waited `seconds` for another node, or is `still` waiting. Ignored if alone."""
         if seconds >= DELAY_S_MIN and not self.alone:
             awaited = self._awaited(still=still)
             DELAYS.note("node", seconds, "" if awaited == NOBODY else str(awaited))
 
     def _awaited(self, *, still: bool) -> NodeId:
-        """Who leads, or of a leader's followers the slowest; nobody: there was no leader."""
+        """Return the node that was waited for: the leader, the slowest follower, or NOBODY without a leader."""
         if self._node.role is not Role.LEADER:
             return self._node.leader
         others = [voter for voter in self._node.configuration.voters if voter != self._node.id]
@@ -120,7 +121,7 @@ class Standing:
 
     @property
     def leaderless_s(self) -> float:
-        """How long no leader's word has come here."""
+        """Seconds since the last message from a leader."""
         if self.alone or self._node.role is Role.LEADER:
             return 0.0
         leader = self._node.leader
@@ -128,12 +129,12 @@ class Standing:
         return min((self.silence_s(node) for node in known), default=float("inf"))
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait for something that look() tells."""
+        """Wait until `condition` holds, checking it after each status change."""
         while not condition():
             await self.changed.wait()
 
     async def while_leading(self, work: Callable[[], Awaitable[None]]) -> NoReturn:
-        """Do some work in each term that this node leads, from its first applied entry to the end of the term."""
+        """Run `work` in each term that this node leads, from the first applied entry until leadership ends."""
         while True:
             await self.until(lambda: self.leads)
             await self._while_in_term(self.now.term, work)
@@ -149,7 +150,7 @@ class Standing:
             nursery.cancel_scope.cancel()
 
     def leads_in(self, term: Term) -> bool:
-        """Whether this node leads at this moment, in this term; it may have to apply what was before."""
+        """Return whether this node is now the leader in `term`, even if earlier entries are not yet applied."""
         return self._node.role is Role.LEADER and self._node.term == term
 
     def _position(self) -> Position:

@@ -1,6 +1,6 @@
-"""What gathers while outcomes are told one by one, and leaves behind the last of them: the answers of a connection.
+"""Batching of replies: actions deferred while outcomes are delivered run once after the last one.
 
-A system call for each answer was a fifth of what a leader did (docs/PERFORMANCE.md).
+One system call per reply would take about a fifth of the leader's time.
 """
 
 from collections.abc import Callable
@@ -8,14 +8,14 @@ from types import TracebackType
 
 
 class Telling:
-    """A batch is told within `with`: what was put off meanwhile is done at its end, each thing once."""
+    """A context manager for one batch of outcomes. Each deferred action runs once on exit."""
 
     def __init__(self) -> None:
         self._under_way = False
-        self._put_off: dict[Callable[[], None], None] = {}  # in order
+        self._put_off: dict[Callable[[], None], None] = {}  # an ordered set
 
     def afterwards(self, action: Callable[[], None]) -> None:
-        """Call `action` once the batch that is being told has been; now, if none is."""
+        """Call `action` at the end of the current batch, or immediately if there is none."""
         if self._under_way:
             self._put_off[action] = None
         else:

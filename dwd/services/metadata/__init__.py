@@ -1,1 +1,1 @@
-"""Commands proposed and answered, here or on the node that leads, and queries of the state."""
+"""The metadata service: proposes commands, locally or through the leader, and serves queries."""

@@ -1,8 +1,8 @@
-"""Changes that a mount has answered itself must be logged in its order, whatever is lost or sent twice on the way.
+"""Ordered batches: changes that a mount has acknowledged locally must be logged in the mount's order.
 
-Rule (invariant S8): those of one session travel in one message, and the next message leaves when all of them have
-their outcomes. A leader logs a message in order or not at all, and what does not count of a log is its end; so each
-copy begins no later than the first change that has not happened.
+This must hold despite lost or duplicated messages (invariant S8). A session's changes travel in one message, and the
+next message is sent only when all of them have outcomes. A leader logs a message in order or not at all, and only a
+suffix of the log can be lost. Every resend therefore starts no later than the first change that was not applied.
 """
 
 from collections import deque
@@ -14,7 +14,7 @@ import attrs
 from dwd.model.ids import SessionId
 from dwd.model.units import MIB
 
-_BYTES_MAX: Final = 3 * MIB  # of one message; the rest waits for the next
+_BYTES_MAX: Final = 3 * MIB  # per message; the rest waits for the next one
 
 _Change = TypeVar("_Change")
 
@@ -26,20 +26,20 @@ class _Convoy(Generic[_Change]):
 
 
 class Convoys(Generic[_Change]):
-    """Those of all sessions. Pure; who brings them bounds them."""
+    """The ordered batches of all sessions. Pure; the caller limits their total size."""
 
     def __init__(self, bytes_of: Callable[[_Change], int]) -> None:
         self._bytes_of = bytes_of
         self._convoys: dict[SessionId, _Convoy[_Change]] = {}
 
     def add(self, session: SessionId, change: _Change) -> None:
-        """It is behind all that the session has brought."""
+        """Queue a change after all earlier changes of its session."""
         if session not in self._convoys:
             self._convoys[session] = _Convoy()
         self._convoys[session].waiting.append(change)
 
     def end(self, session: SessionId, change: _Change) -> bool:
-        """It has its outcome; whether others may leave now."""
+        """Remove a change that has its outcome, and return whether the session's next batch can be sent."""
         convoy = self._convoys[session]
         (convoy.under_way if change in convoy.under_way else convoy.waiting).remove(change)
         if not (convoy.under_way or convoy.waiting):
@@ -47,7 +47,7 @@ class Convoys(Generic[_Change]):
         return bool(convoy.waiting) and not convoy.under_way
 
     def leaving(self) -> list[list[_Change]]:
-        """The messages that may leave now, and are under way from now on."""
+        """Return the batches that can be sent now, and mark them as in flight."""
         ready = [convoy for convoy in self._convoys.values() if not convoy.under_way]
         for convoy in ready:
             size = 0
@@ -57,5 +57,5 @@ class Convoys(Generic[_Change]):
         return [list(convoy.under_way) for convoy in ready]
 
     def under_way(self) -> Iterator[list[_Change]]:
-        """What is left of each message that has left."""
+        """Return the changes without an outcome in each in-flight batch."""
         return iter([list(convoy.under_way) for convoy in self._convoys.values() if convoy.under_way])

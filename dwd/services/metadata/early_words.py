@@ -1,6 +1,7 @@
-"""Requests whose askers want to hear that the leader has them durably, ahead of their outcome (ADR 32).
+"""Early acknowledgments, sent when a request is durable on the leader but has no outcome yet (ADR 32).
 
-The word is a hint for who keeps the request until its outcome comes: it may be lost, and it is said once at most.
+An early acknowledgment is only a hint to a client that retains the request until its outcome arrives. It may be lost,
+and it is delivered at most once.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,17 +15,20 @@ Key: TypeAlias = tuple[SessionId, RequestNumber]
 
 
 class EarlyWords:
-    """Of this node's mounts. Bound: whoever puts one into `wanted` takes it out with the outcome."""
+    """Early acknowledgment callbacks for this node's mounts.
+
+    The caller that adds an entry to `wanted` must remove it when the outcome arrives.
+    """
 
     def __init__(self) -> None:
         self.wanted: dict[Key, Callable[[], None]] = {}
 
     def teller(self, asked: Iterable[Asked]) -> Callable[[bool], None] | None:
-        """Whom to tell whether these, which go to a log now, are durable there; None: nobody wants to know."""
+        """Return a callback to report whether these requests are durable on the leader, or None if not wanted."""
         keys = [one.key for one in asked if one.key in self.wanted]
         return partial(self._tell, keys) if keys else None
 
-    def _tell(self, keys: list[Key], is_durable: bool) -> None:  # noqa: FBT001 - it is called back
+    def _tell(self, keys: list[Key], is_durable: bool) -> None:  # noqa: FBT001  # used as a callback
         for key in keys if is_durable else ():
             if (logged := self.wanted.pop(key, None)) is not None:
                 logged()

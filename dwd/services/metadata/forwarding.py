@@ -1,4 +1,4 @@
-"""Operations on their way to the node that leads, and those of others when it is this one."""
+"""Forwarding of operations to the leader, and the leader's handling of forwarded operations."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -11,25 +11,25 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.services.metadata.routing import Asked, LeaderView
 from dwd.wire.peer_messages import Accepted, Forward, Forwarded, NotLeading, PeerReply
 
-_ANSWER_S_MAX: Final = 2.0  # of a leader: it answers when they are in its log, and waits for its disk at most
+_ANSWER_S_MAX: Final = 2.0  # the leader replies once it has logged them, so it waits only for its own disk
 
 
 class PeerForwarding:
-    """The port Forwarding, over calls."""
+    """Implementation of the `Forwarding` port over peer calls."""
 
     def __init__(self, calls: PeerCalls, early: EarlyWords) -> None:
         self._calls = calls
         self._early = early
 
     def forward(self, leader: NodeId, asked: Sequence[Asked], done: Callable[[DwError | None], None]) -> None:
-        """Send them in one message."""
+        """Send the operations to the leader in one message."""
         tell = self._early.teller(asked) if self._early.wanted else None
 
         def answered(reply: PeerReply | DwError, _: bytes) -> None:
             if isinstance(reply, DwError):
                 done(reply)
             elif isinstance(reply, NotLeading):
-                done(NotLeader(f"node {leader} does not lead"))
+                done(NotLeader(f"node {leader} is not the leader"))
             else:
                 done(None)
                 if tell is not None:
@@ -40,7 +40,7 @@ class PeerForwarding:
 
 
 def log_forwarded(metadata: Metadata, group: LeaderView, node: NodeId, request: Forward) -> Accepted | NotLeading:
-    """Put what another node was asked for into our log, if we lead. Raises Overloaded."""
+    """Log operations forwarded by another node, if this node is the leader. Raises Overloaded."""
     if not group.leads:
         return NotLeading(group.leader)
     asked = [

@@ -1,11 +1,16 @@
-"""How fresh the state must be before a read is answered from it (DESIGN D10): per volume, or per directory.
+"""Read consistency levels, which are set per volume or per directory.
 
-A node that is alone always is. STRONG: the leader's lease, or one round to its peers for all who ask at once. QUORUM:
-that round, whatever the clocks say. LOCAL: this node's state, which is never older than what a mount here has seen,
-if it is known to have all that was acknowledged some seconds ago. EVENTUAL: this node's state.
+In a single-node group the state is always current. Otherwise:
 
-That a leader is heard says nothing of how far this node lags. So LOCAL reads have that asked now and then, as a STRONG
-one does, and do not wait for the answer while the last one is good; while nobody reads nothing is asked.
+- STRONG uses the leader's lease, or one round to its peers shared by all concurrent reads.
+- QUORUM always uses that round and does not trust clocks.
+- LOCAL reads this node's state, which is never older than what a local mount has seen, provided that it is known to
+  include everything acknowledged a few seconds ago.
+- EVENTUAL reads this node's state unconditionally.
+
+Hearing from the leader says nothing about how far this node lags. LOCAL reads therefore trigger a periodic check like
+that of a STRONG read, but do not wait for it while the previous result is recent enough. No checks are made while there
+are no reads.
 """
 
 from collections.abc import Callable
@@ -20,42 +25,42 @@ from dwd.model.ids import InodeNumber
 from dwd.namespace.read_levels import effective
 from dwd.namespace.state import State
 
-_AGE_S_MAX: Final = 10.0  # of what the state is known to have all of: then LOCAL is asked for as STRONG is
-_RENEWAL_S: Final = 1.0  # so most of that time is left when a leader is lost
+_AGE_S_MAX: Final = 10.0  # beyond this staleness, a LOCAL read is treated as STRONG
+_RENEWAL_S: Final = 1.0  # renew early, so that most of that time remains if the leader is lost
 
 
 class Standing(Protocol):
-    """What is known of the group."""
+    """The group status that read consistency depends on."""
 
     @property
     def alone(self) -> bool:
-        """This node is the only member."""
+        """Whether this node is the only member."""
 
 
 class Reads(Protocol):
-    """The reads of Consensus."""
+    """The linearizable read interface of `Consensus`."""
 
     def when_fresh(self, done: Callable[[], None], failed: Callable[[], None], *, lease: bool = True) -> None:
-        """Call `done` once all that was acknowledged by now is in the state: at once if it is known to be."""
+        """Call `done` once the state includes everything acknowledged so far, immediately if that is known."""
 
 
 class Freshness:
-    """Asked for each query; it costs a node that is alone next to nothing."""
+    """The read consistency check made for each query. It is nearly free on a single node."""
 
     def __init__(self, state: State, reads: Reads, standing: Standing) -> None:
         self._state = state
         self._reads = reads
         self._standing = standing
-        self._complete_at = float("-inf")  # the state has all that was acknowledged by then; trio's clock
+        self._complete_at = float("-inf")  # the state includes everything acknowledged before this trio time
         self._is_asking = False
 
     @property
     def is_given(self) -> bool:
-        """Nothing has to be waited for."""
+        """Whether all reads can be served without waiting."""
         return self._standing.alone
 
     def level(self, number: InodeNumber) -> ReadLevel | None:
-        """What a read of this inode, or below this directory, has to wait for; None: nothing."""
+        """Return the level that a read of this inode or directory must wait for, or None if it need not wait."""
         level = effective(self._state, number)
         if level is ReadLevel.EVENTUAL:
             return None
@@ -67,20 +72,20 @@ class Freshness:
         return None if now - self._complete_at <= _AGE_S_MAX else ReadLevel.STRONG
 
     def _ask(self, now: float) -> None:
-        """The answer may come at once."""
+        """Start a staleness check, which may complete immediately."""
         self._is_asking = True
         try:
             self._reads.when_fresh(partial(self._answered, now), partial(self._answered, self._complete_at))
         except Overloaded:
-            self._is_asking = False  # the next read asks
+            self._is_asking = False  # the next read retries
 
     def _answered(self, complete_at: float) -> None:
         self._complete_at, self._is_asking = complete_at, False
 
     def when_fresh(self, level: ReadLevel, done: Callable[[], None], failed: Callable[[], None]) -> None:
-        """Call `done` when reads of this level may be answered, at once or later; `failed`: no leader says so in time.
+        """Call `done` when reads at this level can be served, or `failed` if no leader confirms that in time.
 
         Raises:
-            Overloaded: too many wait.
+            Overloaded: too many reads are waiting.
         """
         self._reads.when_fresh(done, failed, lease=level is ReadLevel.STRONG)

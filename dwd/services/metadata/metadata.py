@@ -1,8 +1,8 @@
-"""Turn requests into commands, propose them, and hand their outcomes back; answer queries from the state.
+"""Conversion of requests into commands, their proposal, and delivery of their outcomes.
 
-Everything that apply() must not choose is chosen here, before the command is logged: time, inode numbers, segment
-ids. In a cluster it is chosen by the node that leads, and an operation goes there (routing.py); each daemon then has
-a session for what it asks for itself, so that this, too, happens once.
+Every nondeterministic input of apply() is chosen here before the command is logged: the time, inode numbers and segment
+ids. In a cluster, operations are routed to the leader (`dwd.services.metadata.routing`), which completes the command.
+Each daemon then has a session for its own operations, so that they too are applied exactly once.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -36,13 +36,13 @@ from dwd.services.metadata.numbering import Numbering
 from dwd.services.metadata.routing import Asked, Router
 from dwd.services.timing.haste import Haste
 
-_STANDSTILL_NS_MAX = 60 * NS_PER_S  # of the time of commands, until this clock has come to that of the last one
+_STANDSTILL_NS_MAX = 60 * NS_PER_S  # longest that command timestamps stand still while the clock catches up
 _NONE = RequestNumber(0)
-_NOBODY = SessionId(b"")  # the session of a daemon that is alone
+_NOBODY = SessionId(b"")  # the session id of a standalone daemon
 
 
 class Metadata:
-    """The namespace as the node's other services see it."""
+    """The interface to the namespace for the node's other services."""
 
     def __init__(self, consensus: Consensus, state: State, clock: WallClock) -> None:
         self._consensus = consensus
@@ -51,7 +51,7 @@ class Metadata:
         self._next_number = 0
         self._next_segment = 0
         self._router: Router | None = None
-        self._session = _NOBODY  # what this daemon asks for itself belongs to it
+        self._session = _NOBODY  # the session for this daemon's own operations
         self._numbering = Numbering()
         self.state = state
         self.early = EarlyWords()
@@ -61,17 +61,17 @@ class Metadata:
         self.epoch = Epoch(0)
 
     def route(self, router: Router) -> None:
-        """From now on operations go where the leader is, and come back by our own apply."""
+        """Route all further operations to the leader. Their outcomes come from the local apply."""
         self._router = router
 
     @property
     def keeps_order(self) -> bool:
-        """Whether all that is submitted is applied in that order, at the next pump()."""
+        """Whether submitted operations are applied in submission order at the next `pump()`."""
         return self._router is None
 
     async def open_session(self, session: SessionId, node: NodeId) -> None:
-        """Begin the daemon's own session, and end those of its earlier starts; returns once a leader has said so."""
-        invariant(self._router is not None, "S6", "a daemon that is alone needs no session")
+        """Open the daemon's own session and close those of its earlier runs. Waits for a leader."""
+        invariant(self._router is not None, "S6", "a standalone daemon needs no session")
         opened = trio.Event()
         opening = Asked(OpenSession(session, DAEMON_LABEL, node, daemon=True), _NOBODY, _NONE, _NONE)
         self._route(opening, lambda _: opened.set())
@@ -83,21 +83,21 @@ class Metadata:
                 await self.perform(CloseSession(earlier))
 
     async def begin_epoch(self, node: NodeId) -> None:
-        """Mark this start of the daemon, so that its segment ids are nobody else's."""
+        """Open a new epoch for this run of the daemon, so that its segment ids are unique."""
         done = await self.perform(OpenEpoch(node))
         self.epoch = Epoch(done.value)
 
     def new_segment_id(self) -> SegmentId:
-        """An id that was never used."""
+        """Return a segment id that has never been used."""
         invariant(self.epoch > 0, "S1", "segment ids need an epoch")
         self._next_segment += 1
         return segment_id(self.epoch, self._next_segment)
 
     def submit(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
-        """Propose an operation of the daemon's own; `done` is called with its outcome, at the next pump() or later.
+        """Propose one of the daemon's own operations. `done` gets the outcome at the next `pump()` or later.
 
         Raises:
-            Unreachable: this daemon was started, and has found no leader since.
+            Unreachable: the daemon has not found a leader since it started.
         """
         if self._router is None or (not self._session and self._consensus.alone):
             self._consensus.submit(self._command(Asked(operation, _NOBODY, _NONE, _NONE), self._clock.now_ns()), done)
@@ -105,21 +105,21 @@ class Metadata:
             self._ask_for_daemon(operation, done)
 
     def ask(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
-        """The same for what a session asks. Raises Overloaded: too many of mounts wait for a leader."""
+        """Propose a session's operation. Raises Overloaded if too many are waiting for the leader."""
         if self._router is None:
             self._consensus.submit(self._command(asked, self._clock.now_ns()), done)
         else:
             self._router.submit(asked, done)
 
     def _route(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
-        """What the daemon asks for is never refused for want of room."""
+        """Submit one of the daemon's own operations, which are exempt from the queue limits."""
         invariant(self._router is not None, "S6", asked)
         if self._router is not None:
             self._router.submit(asked, done, bounded=False)
 
     def _ask_for_daemon(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
         if not self._session:
-            raise Unreachable("no leader of the cluster has answered since this node was started; see `dwd node ls`")
+            raise Unreachable("no cluster leader has responded since this node started; see `dwd node ls`")
         number = self._numbering.take()
 
         def finished(outcome: Outcome) -> None:
@@ -130,16 +130,16 @@ class Metadata:
         self._route(asked, finished)
 
     def pump(self) -> None:
-        """Log and apply what was submitted, or send it to who does."""
+        """Log and apply the submitted operations, or forward them to the leader."""
         if self._router is not None:
             self._router.pump()
         self._consensus.pump()
 
     def log(self, asked: Sequence[Asked], awaited_by: Collection[NodeId] = ()) -> None:
-        """On the leader: put these into the log, for other nodes that wait for them.
+        """Log these operations on the leader. `awaited_by` lists the other nodes that wait for them.
 
         Raises:
-            NotLeader, Overloaded: none of them is in it.
+            NotLeader, Overloaded: none of them was logged.
         """
         if self.is_awaited_abroad(one.operation for one in asked):
             self.syncs.hurry()
@@ -148,17 +148,21 @@ class Metadata:
             self._consensus.own_log.when_written(tell)
 
     def _times(self, count: int) -> list[int]:
-        """Each later than the one before, as far as the clock is; between two looks, for one takes microseconds."""
+        """Return `count` timestamps that increase as far as the clock allows.
+
+        The clock is read at most twice, because each reading takes microseconds.
+        """
         first = self._clock.now_ns()
         last = first if count == 1 else self._clock.now_ns()
         rising = range(first, min(first + count, last))
         return [*rising, *[last] * (count - len(rising))]
 
     def _command(self, asked: Asked, now: int) -> Command:
-        """An operation with what its leader chooses."""
+        """Build a command from an operation by adding the values that the leader chooses."""
         operation = asked.operation
         if type(operation) is MakeNode and not (operation.number and self._may_be_lent(operation.number)):
-            operation = replace(operation, number=self._new_numbers(1))  # no other number can have been lent
+            # the given number cannot have been preallocated
+            operation = replace(operation, number=self._new_numbers(1))
         elif type(operation) is LeaveWhiteout:
             operation = replace(operation, number=self._new_numbers(1))
         elif type(operation) is TakeNumbers:
@@ -166,18 +170,19 @@ class Metadata:
         elif type(operation) is TakeLease:
             operation = replace(operation, first=self._new_numbers(operation.count))
         self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
-        if self._time - now > _STANDSTILL_NS_MAX:  # some clock was wrong: rather one step back than one time for hours
+        if self._time - now > _STANDSTILL_NS_MAX:  # a clock was wrong: step back once rather than freeze for hours
             self._time = max(now, self.state.volume.clock)
         return Command(self._time, operation, asked.session, asked.request, asked.answered, asked.stamp)
 
     async def perform(self, operation: Operation, then: Callable[[], None] | None = None) -> Done:
         """Propose one of the daemon's own operations and wait for its outcome.
 
-        Whoever gives up waiting takes nothing back; `then` is called when the outcome is known all the same.
+        Cancellation does not withdraw the operation. `then` is called when the outcome is known, even after
+        cancellation.
 
         Raises:
-            NamespaceRefusal: it was refused.
-            Unreachable: this daemon was started, and has found no leader since.
+            NamespaceRefusal: the operation was refused.
+            Unreachable: the daemon has not found a leader since it started.
         """
         finished = trio.Event()
         outcomes: list[Outcome] = []
@@ -198,7 +203,7 @@ class Metadata:
         return outcome
 
     def when_told(self, action: Callable[[], None]) -> None:
-        """Call `action` once, when all outcomes that are at hand have been told."""
+        """Call `action` once, after the current batch of outcomes has been delivered."""
         self._consensus.telling.afterwards(action)
 
     def when_durable(self, done: Callable[[], None]) -> None:
@@ -210,20 +215,20 @@ class Metadata:
         await self._consensus.barrier()
 
     async def refresh(self) -> None:
-        """Return when the state misses nothing that anyone was told before now. Raises Unreachable, Overloaded."""
+        """Wait until the state includes everything acknowledged so far. Raises Unreachable or Overloaded."""
         await self._consensus.reads.barrier()
 
     def recalled(self, session: SessionId, request: RequestNumber) -> Outcome | None:
-        """What a session's request came to, if it is a retry."""
+        """Return the stored outcome of a session's request if this is a retry, otherwise None."""
         return find_outcome(self.state, session, request)
 
     @property
     def is_behind(self) -> bool:
-        """Whether whoever brings more work should catch_up() first."""
+        """Whether callers should await `catch_up()` before submitting more work."""
         return self._consensus.is_behind or (self._router is not None and self._router.is_full)
 
     async def catch_up(self) -> None:
-        """Wait until memory can take more changes, and those that are on their way to the leader are few enough."""
+        """Wait until the flush backlog and the queue of operations for the leader are within their limits."""
         await self._consensus.catch_up()
         if self._router is not None:
             await self._router.eased()
@@ -234,12 +239,15 @@ class Metadata:
         return self._consensus.is_durable
 
     def _may_be_lent(self, number: InodeNumber) -> bool:
-        """Another region's mounts may have numbers of its own; a follower may apply a loan before we do."""
+        """Return whether this region may have preallocated the inode number to a mount.
+
+        Mounts of other regions use other ranges, and a follower may apply an allocation before this node does.
+        """
         end = InodeNumber(max(self.state.volume.next_number, self._next_number))
         return 0 < number < end and inode_bucket(number) == inode_bucket(end)
 
     def _new_numbers(self, count: int) -> InodeNumber:
-        """The first of so many. Numbers rise; those that a refused command had are skipped."""
+        """Allocate `count` inode numbers and return the first. Numbers of refused commands are not reused."""
         self._next_number = max(self._next_number, self.state.volume.next_number)
         number = InodeNumber(self._next_number)
         self._next_number += count

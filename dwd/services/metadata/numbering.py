@@ -1,4 +1,4 @@
-"""The request numbers of a daemon's own session, and up to which of them every outcome is known here."""
+"""Request numbering for a daemon's own session."""
 
 from collections import deque
 
@@ -6,23 +6,23 @@ from dwd.model.ids import RequestNumber
 
 
 class Numbering:
-    """Numbers rise by one; they may be answered in any order."""
+    """A sequence of request numbers, with a watermark for requests that may complete out of order."""
 
     def __init__(self) -> None:
         self._next = RequestNumber(1)
         self._answered = RequestNumber(0)
-        self._early: set[RequestNumber] = set()  # answered, and one before it is not
+        self._early: set[RequestNumber] = set()  # completed while an earlier request is still open
         self._open: deque[RequestNumber] = deque()
 
     def take(self) -> RequestNumber:
-        """A number for a new request."""
+        """Allocate the number for a new request."""
         number = self._next
         self._next = RequestNumber(number + 1)
         self._open.append(number)
         return number
 
     def finish(self, number: RequestNumber) -> None:
-        """The outcome of this one has come."""
+        """Record that the outcome of a request has arrived."""
         self._early.add(number)
         while self._open and self._open[0] in self._early:
             self._answered = self._open.popleft()
@@ -30,5 +30,5 @@ class Numbering:
 
     @property
     def answered(self) -> RequestNumber:
-        """All up to here have their outcomes: the state may forget them."""
+        """The number up to which all requests have outcomes, which the state may therefore discard."""
         return self._answered

@@ -1,4 +1,4 @@
-"""Change a record from what it is now: whoever finds that somebody was quicker looks again."""
+"""Compare-and-swap updates of records, retried on concurrent modification."""
 
 import errno
 from collections.abc import Callable
@@ -9,23 +9,24 @@ from dwd.namespace.commands import Operation, PutBrick
 from dwd.namespace.records import BrickRecord
 from dwd.services.metadata.metadata import Metadata
 
-_ATTEMPTS_MAX: Final = 8  # refuse: others change it all the time, or this node's session is over
+_ATTEMPTS_MAX: Final = 8  # refuse: the record is heavily contended, or this node's session has ended
 
 
 def put(record: BrickRecord) -> PutBrick:
-    """The command that makes a brick's record this, if nobody has changed it since it was read."""
+    """Return the command that stores a brick record, provided that it is unchanged since it was read."""
     one = record
     place = (one.uuid, one.node, one.weight, one.standing, one.domain)
     return PutBrick(one.id, *place, one.note, one.changed)
 
 
 async def change_record(metadata: Metadata, decide: Callable[[], Operation | None]) -> None:
-    """Perform what `decide` makes of the state as it is; None: nothing is to be done (any more).
+    """Perform the operation that `decide` derives from the current state, retrying if it is stale.
+
+    `decide` returns None if there is nothing left to do. Its exceptions propagate.
 
     Raises:
-        NamespaceRefusal: it was refused, and not for being late.
-        Overloaded: it was too late each time.
-        What `decide` raises.
+        NamespaceRefusal: the operation was refused for a reason other than being stale.
+        Overloaded: every attempt was stale.
     """
     for _ in range(_ATTEMPTS_MAX):
         operation = decide()
@@ -38,4 +39,4 @@ async def change_record(metadata: Metadata, decide: Callable[[], Operation | Non
                 raise
         else:
             return
-    raise Overloaded("what was to be changed was changed by others each time: ask again")
+    raise Overloaded("the record was modified concurrently on every attempt: try again")

@@ -1,13 +1,15 @@
-"""Where an operation goes in a group of several: into our own log when this node leads, or else to who does.
+"""Routing of operations in a multi-node group: into the local log on the leader, otherwise to the leader.
 
-Rules: an operation belongs to a session and has a number in it, so it may be sent as often as needed, and happens
-once (dwd.namespace.sessions). Its outcome is what OUR OWN apply makes of it: so whoever asked here reads what it
-wrote. It is sent again when the lead changes, when the link to the leader fails, and when it is long in coming.
-Nothing is taken back: who gives up waiting does not undo what is in somebody's log. What waits is bounded, by number
-and by bytes: who brings more waits at half of a bound (is_full, eased()), and is refused at the whole of it.
+Each operation has a session and a request number, so it can be resent freely and is applied once
+(`dwd.namespace.sessions`). Its outcome comes from the local apply, which gives clients of this node read-your-writes
+consistency. An operation is resent when the leader changes, when the link to the leader fails, and after a timeout. A
+caller that stops waiting does not withdraw an operation that is already in a log.
 
-What a leader decided as such (lead.py) goes into its own log in its own term, or nowhere. Its fate is known when an
-entry of a later term is applied here: what was not applied by then never will be.
+The queue is limited in count and in bytes. Callers should wait at half of either limit (`is_full`, `eased()`) and are
+refused at the full limit.
+
+A leader's own decision (`dwd.services.consensus.lead`) is logged by that leader in that term or not at all. Its result
+is known once an entry of a later term is applied locally: if it has not been applied by then, it never will be.
 """
 
 import errno
@@ -30,67 +32,67 @@ from dwd.namespace.region_commands import Uncover
 from dwd.services.consensus.lead import ANYBODYS
 from dwd.services.metadata.convoys import Convoys
 
-_OUTSTANDING_MAX: Final = 20_000  # refuse; at half of it whoever can waits
-_OUTSTANDING_BYTES_MAX: Final = 64 * MIB  # the same; a few times what a leader takes in a second
-_AGAIN_S: Final = 5.0  # without an outcome: it is sent once more
-_LOOK_S: Final = 0.25  # while something is under way, and so long behind it
-_TOGETHER_S: Final = 0.001  # of waits that end so near each other the longest is told: it covers the rest
+_OUTSTANDING_MAX: Final = 20_000  # refuse; callers that can wait do so at half of this
+_OUTSTANDING_BYTES_MAX: Final = 64 * MIB  # likewise; a few seconds of the leader's throughput
+_AGAIN_S: Final = 5.0  # resend an operation that has no outcome after this long
+_LOOK_S: Final = 0.25  # poll interval while operations are outstanding, and once more afterward
+_TOGETHER_S: Final = 0.001  # of waits that end this close together, only the longest is recorded
 _FRAME_OPERATIONS_MAX: Final = 512
-_FRAME_BYTES_MAX: Final = 4 << 20  # of what may be long in operations
-_LEAST_BYTES: Final = 1024  # counted for any operation: names and links are shorter
-_ROW_BYTES: Final = 64  # counted for each range, or move
+_FRAME_BYTES_MAX: Final = 4 << 20  # counts the variable-length parts of operations
+_LEAST_BYTES: Final = 1024  # base size of any operation; covers names and link targets
+_ROW_BYTES: Final = 64  # estimated size of each range or move
 
 Lead: TypeAlias = tuple[NodeId, Term]
 
 
 class LeaderView(Protocol):
-    """What is known of who leads."""
+    """This node's knowledge of the current leader."""
 
     @property
     def node_id(self) -> NodeId:
-        """This node."""
+        """The id of this node."""
 
     @property
     def leads(self) -> bool:
-        """This node leads, and has applied all that was before it did."""
+        """Whether this node is the leader and has applied all entries of earlier terms."""
 
     @property
     def leader(self) -> NodeId:
-        """Who leads; 0: nobody that is known."""
+        """The id of the leader, or 0 if unknown."""
 
     @property
     def term(self) -> Term:
-        """In which term."""
+        """The current term."""
 
     @property
     def applied_term(self) -> Term:
-        """Of the last entry that our state has; 0: not known at the moment."""
+        """The term of the last applied entry, or 0 if currently unknown."""
 
     def waited(self, seconds: float, *, still: bool = False) -> None:
-        """A decision has waited so long for another node, or `still` waits."""
+        """Record that an operation waited `seconds` for another node, or is `still` waiting."""
 
 
-class Asked(msgspec.Struct, frozen=True, gc=False):  # one for each request, and in no cycle
-    """An operation with the request that it answers."""
+class Asked(msgspec.Struct, frozen=True, gc=False):  # created per request, and never part of a reference cycle
+    """An operation together with the session and request that it belongs to."""
 
     operation: Operation
     session: SessionId
     request: RequestNumber
     answered: RequestNumber
-    decided: Term = ANYBODYS  # the term in which a leader decided it as such
-    stamp: int = 0  # of files, as a mount has shown it: such changes keep their order (convoys.py)
+    decided: Term = ANYBODYS  # the term, if this is a leader's own decision
+    stamp: int = 0  # file timestamp that the mount already exposed; such changes are sent in ordered batches
 
     @property
     def key(self) -> tuple[SessionId, RequestNumber]:
-        """What it is known by. The opening of a session is known by that session."""
+        """The key that identifies the request. An `OpenSession` is keyed by the session that it opens."""
         return _key(self.session, self.request, self.operation)
 
 
 class Forwarding(Protocol):
-    """The way to another node."""
+    """The transport for forwarding operations to the leader."""
 
     def forward(self, leader: NodeId, asked: Sequence[Asked], done: Callable[[DwError | None], None]) -> None:
-        """Have a leader log these, in order. `done` is called once: with None if they are in its log. Never blocks."""
+        """Ask the leader to log these in order, without blocking. `done` is called once, with None on success."""
 
 
 @attrs.define(eq=False)
@@ -105,7 +107,7 @@ class _Outstanding:
 
 
 class Router:
-    """All operations of this node whose outcomes are not known yet."""
+    """The tracker and router of this node's operations that have no outcome yet."""
 
     def __init__(
         self,
@@ -114,51 +116,52 @@ class Router:
         propose: Callable[[Sequence[Asked]], None],
         recall: Callable[[SessionId, RequestNumber], Outcome | None],
     ) -> None:
-        """`propose` puts operations into our own log; it raises NotLeader or Overloaded, and then none is in it.
+        """Initialize the router.
 
-        `recall` gives what a request came to by our state, if that keeps it.
+        `propose` appends operations to the local log; if it raises NotLeader or Overloaded, none was logged. `recall`
+        returns a request's outcome from the local state, if it is still stored.
         """
         self._group = group
         self._forwarding = forwarding
         self._propose = propose
         self._recall = recall
         self._outstanding: dict[tuple[SessionId, RequestNumber], _Outstanding] = {}
-        self._bytes = 0  # of what is outstanding
+        self._bytes = 0  # total size of outstanding operations
         self._fresh: list[_Outstanding] = []
         self._convoys = Convoys[_Outstanding](lambda one: one.weight)
-        self._told = (math.inf, -math.inf)  # when the wait that was told last began, and ended
+        self._told = (math.inf, -math.inf)  # start and end of the last recorded wait
         self._wake = trio.Event()
-        self._rests = False  # run() waits to be woken: nothing was under way for a while
-        self._eased = trio.Event()  # replaced when somebody has to wait for it
-        self._is_awaited = False  # and that is not set yet
-        self._came: float | None = None  # when the first was submitted since the last pump(): it counts for all
+        self._rests = False  # run() is idle and must be woken
+        self._eased = trio.Event()  # replaced when a caller has to wait
+        self._is_awaited = False  # a caller is waiting for _eased
+        self._came: float | None = None  # time of the first submit since the last pump(), used for the whole batch
 
     def __len__(self) -> int:
         return len(self._outstanding)
 
     @property
     def oldest_s(self) -> float:
-        """For how long the one that has waited longest has no outcome."""
+        """The age in seconds of the oldest outstanding operation."""
         first = next(iter(self._outstanding.values()), None)
         return 0.0 if first is None else trio.current_time() - first.since
 
     @property
     def is_full(self) -> bool:
-        """Whether whoever brings more should wait for eased() first."""
+        """Whether callers should await `eased()` before submitting more."""
         return 2 * len(self._outstanding) >= _OUTSTANDING_MAX or 2 * self._bytes >= _OUTSTANDING_BYTES_MAX
 
     async def eased(self) -> None:
-        """Return when more may be brought."""
+        """Wait until more operations may be submitted."""
         while self.is_full:
             if not self._is_awaited:
                 self._is_awaited, self._eased = True, trio.Event()
             await self._eased.wait()
 
     def submit(self, asked: Asked, done: Callable[[Outcome], None], *, bounded: bool = True) -> None:
-        """Take an operation in hand; it goes with the next pump(). Asked again, there is one more to be told.
+        """Queue an operation for the next `pump()`. A duplicate request only adds another callback.
 
         Raises:
-            Overloaded: too many wait already, and this one is `bounded`.
+            Overloaded: the queue is full and `bounded` is true.
         """
         key = (asked.session, asked.request) if asked.session else asked.key
         known = self._outstanding.get(key)
@@ -167,8 +170,8 @@ class Router:
             return
         weight = _bytes_of(asked.operation)
         if bounded and (len(self._outstanding) >= _OUTSTANDING_MAX or self._bytes + weight > _OUTSTANDING_BYTES_MAX):
-            waits = f"{len(self._outstanding)} operations of {self._bytes} bytes wait for the leader"
-            raise Overloaded(f"{waits}; see `dwd node ls` whether one leads, and try again later")
+            waits = f"{len(self._outstanding)} operations ({self._bytes} bytes) are waiting for the leader"
+            raise Overloaded(f"{waits}; check with `dwd node ls` that there is a leader, and try again later")
         if self._came is None:
             self._came = trio.current_time()
         one = _Outstanding(asked, [done], weight, self._came, TRACE.get())
@@ -183,7 +186,7 @@ class Router:
             self._wake.set()
 
     def pump(self) -> None:
-        """Send what is new."""
+        """Send the newly submitted operations."""
         self._came = None
         if self._fresh:
             fresh, self._fresh = self._fresh, []
@@ -192,7 +195,7 @@ class Router:
             self._send(convoy)
 
     def applied(self, command: Command, outcome: Outcome) -> None:
-        """Our own apply has come to this command."""
+        """Deliver the outcome of a command that has been applied locally."""
         if self._outstanding:
             self._end(_key(command.session, command.request, command.operation), outcome)
 
@@ -217,24 +220,24 @@ class Router:
             self._group.waited(now - since)
 
     def send_again(self) -> None:
-        """Our state was replaced, and what was applied meanwhile was not told: what has no outcome goes out anew."""
+        """Resend all outstanding operations after a snapshot replaced the state, as it reports no outcomes."""
         for one in self._outstanding.values():
             one.sent = None
         self._wake.set()
 
     def look(self) -> None:
-        """The lead has changed: see what has to be sent again."""
+        """Wake the resend loop after a leader change."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Send again what has to be; for ever."""
+        """Resend operations as needed, until cancelled."""
         while True:
             self._rests = not self._outstanding
             with trio.move_on_after(math.inf if self._rests else _LOOK_S):
                 await self._wake.wait()
             self._wake, self._came = trio.Event(), None
             if self.oldest_s >= _LOOK_S:
-                self._group.waited(_LOOK_S, still=True)  # this look's share of the wait
+                self._group.waited(_LOOK_S, still=True)  # this poll's share of the wait
             self._end_what_is_void()
             self._send(self._due())
             for convoy in self._convoys.under_way():
@@ -244,7 +247,7 @@ class Router:
                 self._send(convoy)
 
     def _end_what_is_void(self) -> None:
-        """Tell of decisions under a lead that is over. One may have counted in a snapshot that replaced our state."""
+        """Complete decisions of past terms. One may have been applied within a snapshot, so look it up first."""
         applied = self._group.applied_term
         for key, one in list(self._outstanding.items()):
             if ANYBODYS < one.asked.decided < applied:
@@ -270,7 +273,7 @@ class Router:
         if not batch or not lead[0]:
             return
         if not self._group.leads and lead[0] == self._group.node_id:
-            return  # it does not lead quite yet: run() looks again
+            return  # elected but not yet current; run() retries
         for frame in [batch] if batch[0].asked.stamp else _frames(batch):
             if self._group.leads:
                 self._log(frame, lead)
@@ -283,7 +286,7 @@ class Router:
         try:
             self._propose([one.asked for one in batch])
         except (NotLeader, Overloaded):
-            self._mark(batch, None)  # run() looks again
+            self._mark(batch, None)  # run() retries
 
     def _forward(self, frame: Sequence[_Outstanding], lead: Lead) -> None:
         self._mark(frame, lead)
@@ -292,9 +295,9 @@ class Router:
             if failure is not None:
                 for one in frame:
                     if one.sent == lead:
-                        one.sent = None  # run() looks again
+                        one.sent = None  # run() retries
 
-        # A frame carries one context: that of the first in it that is traced
+        # A frame carries one trace context: that of its first traced operation.
         token = TRACE.set(next((one.traced for one in frame if one.traced is not None), None))
         try:
             self._forwarding.forward(lead[0], [one.asked for one in frame], done)
@@ -314,7 +317,7 @@ def _key(session: SessionId, request: RequestNumber, operation: Operation) -> tu
 
 
 def _frames(batch: Sequence[_Outstanding]) -> Iterator[list[_Outstanding]]:
-    """As many as fit in one message each."""
+    """Split a batch into groups that each fit in one message."""
     frame: list[_Outstanding] = []
     size = 0
     for one in batch:

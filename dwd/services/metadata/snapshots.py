@@ -1,4 +1,4 @@
-"""Questions about the whole volume, answered in a thread over one state of it, while everything goes on."""
+"""Whole-volume queries, run in a thread on a consistent read view without blocking other work."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
@@ -11,16 +11,16 @@ from dwd.namespace.store import Store
 from dwd.services.consensus.consensus import Consensus
 from dwd.wire.admin import Progress
 
-_AT_ONCE: Final = 2  # questions; more wait
-BEAT_EVERY: Final = 1024  # rows between two beats
+_AT_ONCE: Final = 2  # concurrent queries; further ones wait
+BEAT_EVERY: Final = 1024  # rows between progress callbacks
 
 T = TypeVar("T")
-Beat: TypeAlias = Callable[[int], None]  # so many are done; ends the question when nobody waits for its answer
+Beat: TypeAlias = Callable[[int], None]  # reports the rows done; aborts the query if it was cancelled
 ShowProgress: TypeAlias = Callable[[Progress], None]
 
 
 class Snapshots:
-    """Everything that was acknowledged before a question is in its answer."""
+    """A source of read views. Each view includes everything acknowledged before it was requested."""
 
     def __init__(self, consensus: Consensus, open_snapshot: Callable[[], AbstractContextManager[Store]]) -> None:
         self._consensus = consensus
@@ -28,7 +28,7 @@ class Snapshots:
         self._threads = trio.CapacityLimiter(_AT_ONCE)
 
     async def ask(self, question: Callable[[State, Beat], T], show: ShowProgress | None = None) -> T:
-        """The answer. A question calls its beat now and then."""
+        """Run a query in a thread and return its result. The query must call its `Beat` periodically."""
         await self._consensus.flush()
 
         def beat(done: int) -> None:
@@ -44,12 +44,12 @@ class Snapshots:
 
     @asynccontextmanager
     async def held(self) -> AsyncIterator[State]:
-        """One state for several questions, each of which is asked by in_thread()."""
+        """Hold one read view open for several queries, each of which is run with `in_thread()`."""
         await self._consensus.flush()
         with ExitStack() as stack:
             yield await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
 
 
 async def in_thread(question: Callable[[Beat], T]) -> T:
-    """The answer of a question about a snapshot that is open."""
+    """Run a query on an open read view in a thread, and return its result."""
     return await trio.to_thread.run_sync(question, lambda _: trio.from_thread.check_cancelled())

@@ -1,1 +1,1 @@
-"""Other clusters that show the same namespace."""
+"""Geo-replication services: sharing one namespace with clusters in other regions."""

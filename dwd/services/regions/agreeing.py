@@ -1,7 +1,8 @@
-"""The home closes a realm, and has all regions agree on it, for as long as it says something of its shape (ADR 37).
+"""Realm reconfiguration: the primary freezes a realm and waits until all regions agree on it (ADR 37).
 
-Rules: users wait while it is closed, so it is tried first while they do not: who is away or far behind stops nobody.
-All of it counts under one lead. The next leader does not know why the realm is closed, and opens it after a while.
+Writers block while a realm is frozen, so agreement is first tried without freezing. An offline or lagging region
+therefore blocks no writer. The whole procedure runs within one leader term. The next leader does not know why the realm
+is frozen, and unfreezes it after a timeout.
 """
 
 import logging
@@ -29,15 +30,15 @@ from dwd.wire.region_messages import AskLeaves, AskRegions, KnownRegions, Leaves
 
 _log = logging.getLogger("dwd")
 _TRIED_S_MAX: Final = 12.0  # refuse
-_CLOSED_S_MAX: Final = 12.0  # refuse; less than a change waits for a realm to be opened
-RECALLED_S_MAX: Final = 25.0  # refuse; a mount that does not answer is given up sooner
+_CLOSED_S_MAX: Final = 12.0  # refuse; shorter than a change waits for a frozen realm
+RECALLED_S_MAX: Final = 25.0  # refuse; an unresponsive mount times out sooner
 _ANSWER_S_MAX: Final = 5.0
 _AGAIN_S: Final = 0.1
 
 
 @attrs.define(eq=False)
 class Agreeing:
-    """On the node that leads. `recall`: as Mounts.end_exclusiveness()."""
+    """Coordinator of realm reconfiguration on the leader. `recall` is `Mounts.end_exclusiveness()`."""
 
     metadata: Metadata
     calls: RegionCalls
@@ -47,15 +48,15 @@ class Agreeing:
 
     @property
     def is_busy(self) -> bool:
-        """Whether somebody has the turn."""
+        """Whether a task is inside `turn()`."""
         return self._turn.locked()
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
-        """To say something of a realm: each such command repeats all of it, and would undo another on its way."""
+        """Serialize realm updates. Each rewrites the whole record, so concurrent ones would undo each other."""
         group, term = self.group, self.group.term
         lead = Lead(term, lambda: group.leads and group.term == term)
-        with under(lead) if group.leads else nullcontext():  # beside older nodes a follower closes, too
+        with under(lead) if group.leads else nullcontext():  # with older nodes, followers freeze realms too
             async with self._turn:
                 yield
 
@@ -64,18 +65,22 @@ class Agreeing:
         return self.metadata.state
 
     async def while_agreed(self, realm: RealmRecord, say: Callable[[], Awaitable[None]]) -> None:
-        """In its turn(): call `say` when all agree on a realm of ours; it is closed then, and open afterwards.
+        """Freeze a local realm, call `say` once all regions agree on it, and unfreeze it.
 
-        Raises, with nothing changed:
-            RegionRefused: a region is paused, or is its home.
-            Overloaded: one does not answer or keep up, or the realm is closed for something else.
+        The caller must be inside `turn()`. Nothing has changed if one of these errors is raised.
+
+        Raises:
+            RegionRefused: a region is paused, or is the realm's primary.
+            Overloaded: a region is unresponsive or lagging, or the realm is frozen for another reason.
         """
         if paused := [one.name for one in cuts.others(self._state) if one.standing is RegionStanding.PAUSED]:
-            raise RegionRefused(f"all regions have to agree on that, and {paused[0]} is paused: resume or remove it")
+            raise RegionRefused(
+                f"all regions must agree on this change, but {paused[0]} is paused: resume or remove it"
+            )
         if realm.closed:
             raise Overloaded(
-                "it is closed, for a region that takes it over, or by a command that was broken off: ask again when "
-                "`dwd geo ls` says that it is open, in two minutes at most"
+                "the realm is frozen by a change of primary region or by an interrupted command: try again when "
+                "`dwd geo ls` shows it as open, in two minutes at most"
             )
         await self._until_agreed(realm.id, _TRIED_S_MAX)
         await self.recall(RECALLED_S_MAX)
@@ -84,25 +89,27 @@ class Agreeing:
             await self.metadata.perform(closing)
             await self._until_agreed(realm.id, _CLOSED_S_MAX)
             if not self._still(realm).closed:
-                raise Overloaded("it was opened meanwhile, and nothing has changed: ask again")
+                raise Overloaded("the realm was unfrozen in the meantime, and nothing was changed: try again")
             await say()
         finally:
             await self._open(realm)
 
     def _still(self, before: RealmRecord) -> RealmRecord:
-        """As it is now. Raises Overloaded: another region has taken it over, or had."""
+        """Return the realm's current record. Raises Overloaded if its primary region has changed since."""
         now = region_rows.realms(self._state)[before.id]
         if (now.root, now.home, now.epoch) != (before.root, before.home, before.epoch):
-            raise Overloaded("it has got another home meanwhile: see `dwd geo ls`, and ask again there")
+            raise Overloaded(
+                "the realm's primary region has changed in the meantime: see `dwd geo ls`, and try again there"
+            )
         return now
 
     async def _open(self, realm: RealmRecord) -> None:
-        """Also when the command is interrupted. If it fails, the realm is another's, or the next leader opens it."""
+        """Unfreeze the realm, even if cancelled. On failure, it has a new primary or the next leader does it."""
         with trio.move_on_after(_ANSWER_S_MAX, shield=True), suppress(DwError):
             await self.metadata.perform(replace(shown(self._still(realm)), closed=False))
 
     async def _until_agreed(self, realm: RealmId, seconds: float) -> None:
-        hindrance, agreement = "no region has answered", None
+        hindrance, agreement = "no region has replied", None
         with trio.move_on_after(seconds):
             while True:
                 answers = await self._moments(with_words=agreement is not None and agreement.awaits_words)
@@ -110,14 +117,15 @@ class Agreeing:
                 if agreement is None and isinstance(own, Moment):
                     agreement = reshaping.Agreement(realm, dict(own.position)[self._state.volume.region])
                 if agreement is None or not isinstance(own, Moment):
-                    hindrance = f"here {own}"
+                    hindrance = f"this region: {own}"
                 elif not (hindrance := self._hindrance(agreement, answers)):
                     return
                 await trio.sleep(_AGAIN_S)
-        _log.warning("the regions have not agreed on realm %d: %s", realm, hindrance)
+        _log.warning("the regions did not agree on realm %d: %s", realm, hindrance)
         raise Overloaded(
-            f"all regions have to agree on that, and have not within {seconds:.0f} s ({hindrance}): nothing has "
-            "changed. Ask again when `dwd region ls` shows none that is away or behind; remove one that is lost"
+            f"all regions must agree on this change, but did not within {seconds:.0f} s ({hindrance}): nothing "
+            "was changed. Try again when `dwd region ls` shows no region offline or lagging; remove any region "
+            "that is lost"
         )
 
     def _hindrance(self, agreement: reshaping.Agreement, answers: dict[RegionId, Moment | DwError]) -> str:
@@ -129,7 +137,7 @@ class Agreeing:
         return agreement.hindrance(self._state)
 
     async def _moments(self, *, with_words: bool) -> dict[RegionId, Moment | DwError]:
-        """Where each region stands, this one too, or why it does not say."""
+        """Return the replication position of each region, including this one, or the error that it gave."""
         answers: dict[RegionId, Moment | DwError] = {}
         me = self._state.volume.region
 

@@ -1,6 +1,6 @@
-"""A change that meets a closed realm waits until that is open, and is asked for anew: programs are not to notice.
+"""Transparent retry of changes to a frozen realm once it is unfrozen.
 
-Rules: the log has declined it, and keeps that under the number of its request. So it is the mount that asks again.
+The refusal is stored under the change's request number, so the mount must retry with a new request.
 """
 
 import errno
@@ -16,14 +16,15 @@ from dwd.namespace.state import State
 
 NOT_AT_HOME: Final = Refused(errno.EROFS)
 ASK_ANEW: Final = Refused(errno.EAGAIN)
-_WAIT_S_MAX: Final = 25.0  # less than a mount waits for an answer
+_WAIT_S_MAX: Final = 25.0  # shorter than a mount's reply timeout
 _LOOK_S: Final = 0.05
 
 
 async def when_open(state: State, operation: Shippable, *, may_forward: bool) -> Refused:
-    """What is to be said of a change that came to EROFS: ASK_ANEW as soon as it would not, or else NOT_AT_HOME.
+    """Return the reply for a change that got EROFS: ASK_ANEW once a retry can succeed, else NOT_AT_HOME.
 
-    Bytes are asked for anew also if it stays closed: `write` has taken them, and their mount keeps them until then.
+    Data writes get ASK_ANEW even if the realm stays frozen, because `write` has already accepted the data and the mount
+    keeps it until it can be stored.
     """
     with trio.move_on_after(_WAIT_S_MAX):
         while (realm := may_change(state, merging.as_it_is_called(state, operation))) is not None:

@@ -1,4 +1,8 @@
-"""Another region asks any node to close a realm: the one that leads does, for only that knows why else it is closed."""
+"""Handling of another region's request to freeze a realm.
+
+Any node may receive the request. It is forwarded to the leader, because only the leader knows whether the realm is also
+frozen for another reason.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
@@ -14,47 +18,50 @@ from dwd.services.regions.realm_settings import RealmSettings
 from dwd.wire.peer_messages import decode_peer_reply, encode_peer
 from dwd.wire.region_messages import CloseRealm, RealmClosed, decode_region_request
 
-_VERB: Final = "realm close"  # among nodes only; its arguments are a byte that says who asks, and the request
-_CHANGING: Final = "the lead of its home is changing: ask again"
+_VERB: Final = "realm close"  # internal command; its arguments are the sender's region id byte and the request
+_CHANGING: Final = "the realm's primary region is changing its leader: try again"
 
 Answer: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
 
 
 @attrs.frozen
 class Closing:
-    """On every node. `ask`: another node, by a verb."""
+    """The freeze request handler on each node. `ask` runs an admin command on another node."""
 
     realms: RealmSettings
     group: LeaderView
     ask: Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
     async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
-        """Raises as RealmSettings.close(); Unreachable: nobody leads here. An older leader agrees on nothing."""
+        """Freeze a realm on the leader, or locally if the cluster has older nodes, which do not reconfigure.
+
+        Raises the same errors as `RealmSettings.close()`, and Unreachable if this region has no leader.
+        """
         if self.group.leads or not all_nodes_are(self.realms.regions.metadata.state, WITH_TURNS):
             return await self.realms.close(sender, request)
         if not self.group.leader:
-            raise Unreachable("no node of that region leads")
+            raise Unreachable("that region has no leader")
         if self.group.leader == self.group.node_id:
             raise Overloaded(_CHANGING)
         try:
             reply = decode_peer_reply(await self.ask(self.group.leader, _VERB, bytes([sender]) + encode_peer(request)))
-        except (NotLeader, Unreachable) as failure:  # else it would be taken for lost, and not waited for
+        except (NotLeader, Unreachable) as failure:  # otherwise the requester would consider this region lost
             raise Overloaded(_CHANGING) from failure
         if not isinstance(reply, RealmClosed):
-            raise BadRequest(f"node {self.group.leader} answers {type(reply).__name__}")
+            raise BadRequest(f"unexpected reply {type(reply).__name__} from node {self.group.leader}")
         return reply
 
     def beside(self, answer: Answer) -> Answer:
-        """What other nodes may have this one answer, and this."""
+        """Wrap the handler for commands from other nodes so that it also serves freeze requests."""
 
         async def either(verb: str, arguments: bytes) -> bytes:
             if verb != _VERB:
                 return await answer(verb, arguments)
             if not self.group.leads:
-                raise NotLeader(f"node {self.group.node_id} does not lead")
+                raise NotLeader(f"node {self.group.node_id} is not the leader")
             request = decode_region_request(arguments[1:])
             if not isinstance(request, CloseRealm):
-                raise BadRequest(f"{type(request).__name__} closes no realm")
+                raise BadRequest(f"{type(request).__name__} is not a request to freeze a realm")
             return encode_peer(await self.realms.close(RegionId(arguments[0]), request))
 
         return either

@@ -1,8 +1,8 @@
-"""Conflicts as an operator sees and ends them: what two regions changed without knowing of each other.
+"""Admin operations on conflicts, which are concurrent changes made in different regions.
 
-Rules: whatever ends a conflict is a change like any other, so all regions have it. Nothing is removed before what takes
-its place has the name. Of a file with several names only the one in the conflict is touched. To end one conflict takes
-no other off the list whose file stays.
+A resolution is an ordinary change and is replicated to all regions. Nothing is removed before its replacement has the
+name. For a file with hard links, only the name in the conflict is affected. Resolving one conflict never hides another
+conflict whose file remains.
 """
 
 import errno
@@ -45,14 +45,15 @@ from dwd.wire.reports_conflicts import (
     ConflictVersion,
 )
 
-_LISTED_MAX: Final = 1000  # of one answer; others are asked for behind its last
-_PATHS_BYTES_MAX: Final = 256 * KIB  # likewise; of their paths, and one more: it has to fit a frame
-_LOOKED_AT: Final = 256  # rows at once
-_TEXT_BYTES_MAX: Final = 256 * KIB  # of a file that is compared by lines
-_LINES_MAX: Final = 1000  # of a comparison
-_STEPS_MAX: Final = 2_000_000  # likewise, about a second; else only the first byte that differs is told
-_PIECE_BYTES: Final = 1 * MIB  # read at once
-_NUMBERS: Final = 1 << 63  # of inodes
+_LISTED_MAX: Final = 1000  # conflicts per reply; the caller pages from the last one
+_PATHS_BYTES_MAX: Final = 256 * KIB  # path bytes per reply, exceeded by at most one row; must fit in a frame
+_LOOKED_AT: Final = 256  # rows per batch
+_TEXT_BYTES_MAX: Final = 256 * KIB  # largest file that gets a line diff
+_LINES_MAX: Final = 1000  # lines per diff
+# steps per diff, about one second; beyond that, only the first differing byte is reported
+_STEPS_MAX: Final = 2_000_000
+_PIECE_BYTES: Final = 1 * MIB  # read size
+_NUMBERS: Final = 1 << 63  # upper limit of inode numbers
 
 _KINDS: Final[dict[ConflictKind, ConflictKindName]] = {
     ConflictKind.NAME: "name",
@@ -65,7 +66,7 @@ Place: TypeAlias = tuple[InodeNumber, bytes]
 
 @attrs.frozen
 class _Found:
-    """A conflict with its files as they are now."""
+    """A conflict record with the current inodes of its files."""
 
     record: ConflictRecord
     kept: Inode
@@ -74,7 +75,7 @@ class _Found:
 
 @attrs.frozen
 class ConflictOperations:
-    """Where the group is led."""
+    """Listing, comparison and resolution of conflicts. Runs on the leader."""
 
     metadata: Metadata
     reader: FileReader
@@ -83,10 +84,10 @@ class ConflictOperations:
     def _state(self) -> State:
         return self.metadata.state
 
-    # ---- what there is ----
+    # ---- inspection ----
 
     def list(self, after: str) -> ConflictListReport:
-        """Those that nobody has resolved. Raises UnknownConflict: `after` names none."""
+        """List the unresolved conflicts following `after`. Raises UnknownConflict if that is not a valid id."""
         found = list(islice(self._open(_number(after) if after else InodeNumber(0)), _LISTED_MAX + 1))
         lost = merge_rows.lost_updates(self._state)
         rows = tuple(_fitting(self._rows(found[:_LISTED_MAX])))
@@ -98,7 +99,7 @@ class ConflictOperations:
             last = rows[-1][0]
 
     def show(self, conflict: str) -> ConflictReport:
-        """One of them. Raises UnknownConflict."""
+        """Describe one conflict. Raises UnknownConflict."""
         found = self._find(conflict)
         earlier, later = clocks(self._state, found.kept.number, found.record)
         return ConflictReport(
@@ -112,10 +113,13 @@ class ConflictOperations:
         return ConflictClock(time_ns=clock.time, region=self._name(clock.region), index=clock.index, seen=seen)
 
     async def diff(self, conflict: str) -> ConflictDiffReport:
-        """How its files differ. Raises UnknownConflict, SegmentLost; NothingToDo: it has one file only."""
+        """Compare the two files of a conflict.
+
+        Raises UnknownConflict, SegmentLost, or NothingToDo if the conflict does not have two regular files.
+        """
         found = self._find(conflict)
         if found.winner is None or not (found.winner.is_regular and found.kept.is_regular):
-            raise NothingToDo("there are not two files: `dwd conflict show` says what there is")
+            raise NothingToDo("this conflict does not have two files to compare: see `dwd conflict show`")
         differ_at = await self._first_difference(found.winner, found.kept)
         lines: tuple[str, ...] = ()
         if differ_at is not None and max(found.winner.size, found.kept.size) <= _TEXT_BYTES_MAX:
@@ -126,18 +130,18 @@ class ConflictOperations:
     async def _first_difference(self, one: Inode, other: Inode) -> int | None:
         size, offset = min(one.size, other.size), 0
         while (offset := min(self._next_bytes(file, offset, size) for file in (one, other))) < size:
-            await trio.lowlevel.checkpoint()  # bytes that are in the log are read without one
+            await trio.lowlevel.checkpoint()  # reading inline data has no checkpoint
             length = min(_PIECE_BYTES, size - offset)
             mine = bytes(await self.reader.read(one.number, offset, length))
             theirs = bytes(await self.reader.read(other.number, offset, length))
             if mine != theirs:
                 unlike = (at for at, pair in enumerate(zip(mine, theirs, strict=False)) if pair[0] != pair[1])
-                return offset + next(unlike, min(len(mine), len(theirs)))  # one may have been cut meanwhile
+                return offset + next(unlike, min(len(mine), len(theirs)))  # a file may have been truncated
             offset += length
         return None if one.size == other.size else size
 
     def _next_bytes(self, file: Inode, offset: int, end: int) -> int:
-        """Where the hole at this offset ends, if there is one: it may have terabytes."""
+        """Return the offset of the next data at or after `offset`, skipping a hole that may span terabytes."""
         return next((start for start, _ in extents_within(self._state, file.number, offset, end)), end)
 
     def _find(self, conflict: str) -> _Found:
@@ -145,11 +149,11 @@ class ConflictOperations:
         record = merge_rows.find_conflict(self._state, number)
         found = None if record is None else self._with_files(number, record)
         if found is None:
-            raise UnknownConflict(f"there is no conflict {conflict}, or not any more")
+            raise UnknownConflict(f"conflict {conflict} does not exist or is already resolved")
         return found
 
     def _with_files(self, number: InodeNumber, record: ConflictRecord) -> _Found | None:
-        """None: it is over, for somebody has said so, or removed one of them."""
+        """Look up a conflict's files. Return None if it was resolved or one of the files was removed."""
         kept = self._state.find_inode(number)
         if record.is_settled or kept is None or not kept.links:
             return None
@@ -161,7 +165,7 @@ class ConflictOperations:
         return None if winner is None or not winner.links else _Found(record, kept, winner)
 
     def _wanted(self, number: InodeNumber, record: ConflictRecord) -> tuple[Place, ...]:
-        """The names that a file lost. What took one may have lost it to a third, or have been chosen against."""
+        """Return the names that a file lost. The original winner may no longer hold them."""
         contest = merge_rows.contest(self._state, number) if record.kind is ConflictKind.NAME else None
         return () if contest is None else tuple((parent, wanted) for parent, _, wanted in contest.names)
 
@@ -194,7 +198,7 @@ class ConflictOperations:
         return f"region {region}" if record is None else record.name
 
     def _places(self, found: _Found) -> tuple[Place, Place]:
-        """Of what was kept, and of what has the name: hard links elsewhere have nothing to do with the conflict."""
+        """Return the directory entries of the kept file and the winner, ignoring unrelated hard links."""
         kept = merge_rows.names(self._state, found.kept)
         winner = kept if found.winner is None else merge_rows.names(self._state, found.winner)
         parents = {parent for parent, _, _ in winner}
@@ -204,20 +208,21 @@ class ConflictOperations:
         above, has, _ = max(winner, key=lambda one: (one[0] == parent, (one[2] or one[1]) == wanted))
         return (parent, name), (above, has)
 
-    # ---- how it ends ----
+    # ---- resolution ----
 
     async def resolve(
         self, conflict: str, keep: Keep | None, take: str, *, dry_run: bool = False
     ) -> ConflictResolveReport:
-        """End a conflict.
+        """Resolve a conflict.
 
         Raises:
-            UnknownConflict: there is none, or not any more.
-            Refusal: it is not said how, or in two ways; there is no such file to take; or that cannot be chosen.
+            UnknownConflict: the conflict does not exist or is already resolved.
+            Refusal: neither or both of `keep` and `take` are given, `take` does not exist, or the choice is not
+            allowed.
         """
         found = self._find(conflict)
         if (keep is None) == (not take):
-            raise Refusal("say either --keep winner, loser or both, or --take with the path of a file")
+            raise Refusal("specify either --keep winner, loser or both, or --take with the path of a file")
         kept, place = self._places(found)
         steps: list[Rename | Unlink] = []
         if take:
@@ -235,10 +240,10 @@ class ConflictOperations:
 
     async def _end(self, found: _Found, steps: Sequence[Rename | Unlink]) -> None:
         if not steps or is_manual(self._state, found.kept.number):
-            await self._perform(SettleConflict(found.kept.number))  # where people choose neither can go before that
+            await self._perform(SettleConflict(found.kept.number))  # manual mode protects both files until then
         for step in steps:
             await self._perform(step)
-        if self._is_open(found.kept.number):  # it has the name now, and what it once lost to is a third that stays
+        if self._is_open(found.kept.number):  # it has the name now, but the original winner remains
             await self._perform(SettleConflict(found.kept.number))
         await self.metadata.barrier()
 
@@ -247,19 +252,22 @@ class ConflictOperations:
         return record is not None and self._with_files(number, record) is not None
 
     def _check(self, step: Rename | Unlink, found: _Found) -> None:
-        """Before the first step: a conflict that was settled for a choice that then fails would be listed no more."""
+        """Validate a step in advance, because a conflict that is settled before a failing step would be unlisted."""
         is_move = isinstance(step, Rename)
         moved = self._state.inode(self._state.entry(step.parent, step.name).number)
         if moved.is_directory or (is_move and (found.winner or found.kept).is_directory):
-            raise Refusal("that would remove a directory, or move one: say --keep both, and do that on a mount")
+            raise Refusal("this would remove or move a directory: use --keep both, and make that change on a mount")
         self._check_others_stay(step, found)
         try:
             check_not_contested(self._state, step, but=found.kept.number)
         except NamespaceRefusal as refusal:
-            raise Refusal("that would remove a version of another conflict, too: resolve that one first") from refusal
+            raise Refusal("this would also remove a version of another conflict: resolve that one first") from refusal
 
     def _check_others_stay(self, step: Rename | Unlink, found: _Found) -> None:
-        """A conflict is over when its winner goes, unless it is about a name that another takes. Raises Refusal."""
+        """Raise Refusal if the step would end another conflict by removing its winner.
+
+        Replacing the winner is allowed if that conflict is about the name being replaced.
+        """
         place = (step.new_parent, step.new_name) if isinstance(step, Rename) else (step.parent, step.name)
         goes = self._state.entry(*place).number
         for one in self._open(InodeNumber(0)):
@@ -267,14 +275,14 @@ class ConflictOperations:
                 continue
             if isinstance(step, Unlink) or place not in self._wanted(one.kept.number, one.record):
                 raise Refusal(
-                    f"that would remove a version of another conflict, too: resolve {one.kept.number:x} first, "
-                    "with --keep winner if its file is not wanted, or else with --keep both"
+                    f"this would also remove a version of another conflict: resolve {one.kept.number:x} first, "
+                    "with --keep winner if its file is not needed, or otherwise with --keep both"
                 )
 
     def _third(self, take: str, found: _Found) -> Place:
-        """The name of the file that is to take the place of both. Raises Refusal."""
+        """Return the directory entry of the file that is to replace both versions. Raises Refusal."""
         folder, _, name = volume_path(take).rpartition(b"/")
-        missing = Refusal(f"{take}: the volume has no such file; copy it onto a mount first")
+        missing = Refusal(f"{take}: no such file in the volume; copy it to a mount first")
         try:
             parent = resolve(self._state, folder + b"/.").number
             third = lookup(self._state, parent, name)
@@ -283,9 +291,11 @@ class ConflictOperations:
         if third is None:
             raise missing
         if not third.is_regular or third.number in {found.kept.number, (found.winner or found.kept).number}:
-            raise Refusal(f"{take}: that is not a third file")
+            raise Refusal(f"{take}: must be a regular file other than the two conflicting versions")
         if third.realm != found.kept.realm:
-            raise Refusal(f"{take}: copy it into the active-active directory first; nothing is renamed into that")
+            raise Refusal(
+                f"{take}: copy it into the active-active directory first; files cannot be renamed into that directory"
+            )
         return parent, name
 
     async def _perform(self, operation: Operation) -> None:
@@ -293,7 +303,7 @@ class ConflictOperations:
             await self.metadata.perform(operation)
         except NamespaceRefusal as refusal:
             if refusal.number in {errno.ENOENT, errno.EISDIR, errno.ENOTDIR}:
-                raise NothingToDo("somebody has changed these files meanwhile: look again") from refusal
+                raise NothingToDo("these files were changed in the meantime: check the conflict again") from refusal
             raise
 
     def _path(self, place: Place) -> str:
@@ -302,16 +312,16 @@ class ConflictOperations:
 
 
 def _number(conflict: str) -> InodeNumber:
-    """What names a conflict. Raises UnknownConflict: no file has such a number, nor would a key hold it."""
+    """Parse a conflict id. Raises UnknownConflict if it is not a valid inode number."""
     with suppress(ValueError):
         number = int(conflict, 16)
         if 0 <= number < _NUMBERS:
             return InodeNumber(number)
-    raise UnknownConflict(f"{conflict!r} names no conflict")
+    raise UnknownConflict(f"{conflict!r} is not a valid conflict id")
 
 
 def _fitting(rows: Iterable[ConflictRow]) -> Iterator[ConflictRow]:
-    """The first of them, as many as one answer takes."""
+    """Yield as many rows as fit in one reply."""
     left = _PATHS_BYTES_MAX
     for row in rows:
         yield row
@@ -321,12 +331,12 @@ def _fitting(rows: Iterable[ConflictRow]) -> Iterator[ConflictRow]:
 
 
 class _Trial(SequenceMatcher[str]):
-    """Matches lines as unified_diff() will, until it has no steps left: there may be as many as pairs, or more."""
+    """A trial run of unified_diff()'s matching with a step budget, since its cost can be quadratic or worse."""
 
     def __init__(self, mine: Sequence[str], theirs: Sequence[str]) -> None:
         super().__init__(None, mine, theirs)
         self.left = _STEPS_MAX
-        counts, common = Counter(theirs), len(theirs) // 100 + 1  # lines that are more common are not looked for
+        counts, common = Counter(theirs), len(theirs) // 100 + 1  # difflib ignores more frequent lines
         self._steps = [1 + (counts[line] if counts[line] <= common else 0) for line in mine]
 
     def find_longest_match(self, alo: int = 0, ahi: int | None = None, blo: int = 0, bhi: int | None = None) -> Match:
@@ -335,7 +345,7 @@ class _Trial(SequenceMatcher[str]):
 
 
 def _compared(one: bytes, other: bytes) -> tuple[str, ...]:
-    """Lines that differ, with some around them; none if either is no text, or it would take long."""
+    """Return a unified diff, or nothing if either file is not text or the diff would take too long."""
     try:
         mine, theirs = one.decode().splitlines(), other.decode().splitlines()
     except UnicodeDecodeError:

@@ -1,8 +1,9 @@
-"""Who is the home of a realm that fails over: this region says whom it stands by, and takes a lost home's place.
+"""Automatic failover: lease renewal, voting, and takeover of realms whose primary region is lost.
 
-Rules: what is decided is in dwd/geo/leases.py and dwd/namespace/promising.py; here it is asked, logged and told, and
-only told when a power cut cannot take it back. Each node of a home asks for the word of others itself: it counts by its
-own clock. A region stands only where its group is led, and asks first whether it would win: who cannot disturbs nobody.
+The decisions are made in `dwd.geo.leases` and `dwd.namespace.promising`. This module sends the requests and logs the
+results, and replies only once a grant or vote is durable. Each node of a primary region requests its own lease grants,
+because it measures them on its own clock. Only a region's leader stands for election. It holds a pre-vote first, so
+that a candidate that cannot win causes no disruption.
 """
 
 import errno
@@ -24,9 +25,10 @@ from dwd.namespace import region_rows
 from dwd.namespace.commands import Command
 from dwd.namespace.outcomes import Outcome
 from dwd.namespace.promising import ballot, is_known, latest
-from dwd.namespace.realms import is_leased, shown
+from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Ballot, CastVote, EndVoting, Promise
+from dwd.namespace.region_rows import is_leased
 from dwd.ports import RegionCalls, SteadyClock
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.regions.inheriting import Heir
@@ -37,21 +39,22 @@ from dwd.wire.region_messages import AskVote, AskWord, Vote, Word
 
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 3.0
-_ALL: Final = LogIndex(1 << 62)  # of a home's outbox, in a trial: what witnesses have can still be had
-_BACK_S_MAX: Final = 2.0  # of a question to whoever asks us
+# outbox position claimed in a pre-vote, when the rest can still be fetched from witnesses
+_ALL: Final = LogIndex(1 << 62)
+_BACK_S_MAX: Final = 2.0  # timeout for the reachability check of a requesting region
 
 
 class FailOver:
-    """On every node."""
+    """The failover service, which runs on every node."""
 
     def __init__(self, metadata: Metadata, calls: RegionCalls, clock: SteadyClock, levels: Levels) -> None:
-        """`levels`: what acknowledges, and is told of the word of others."""
+        """Initialize the service. `levels` acknowledges writes and is notified of lease grants."""
         self._metadata = metadata
         self._calls = calls
         self._clock = clock
         self._levels = levels
         self._words = Words()
-        self._later: dict[RealmId, int] = {}  # the latest epoch that another region has told us of
+        self._later: dict[RealmId, int] = {}  # the latest epoch reported by another region
         self._changed = trio.Event()
 
     @property
@@ -63,22 +66,22 @@ class FailOver:
         return region_rows.realms(self._metadata.state)
 
     def applied(self, command: Command, _: Outcome) -> None:
-        """This region may have given its word: that counts from now on."""
+        """Restart the grant timers if the command was a lease grant or a vote."""
         if type(command.operation) is Promise or type(command.operation) is CastVote:
             for realm in self._realms.values():
                 self._words.see(realm, self._clock.now_ns())
 
     def changed(self) -> None:
-        """This may be a region now."""
+        """Signal that this cluster may have become a region."""
         self._changed.set()
 
-    # ---- a home ----
+    # ---- primary ----
 
     def _others(self, realm: RealmRecord) -> Sequence[RegionId]:
         return [one for one in realm.voters or realm.former_voters if one != self._me]
 
     async def run(self) -> None:
-        """Until cancelled: ask for the word of others, wherever this is the home."""
+        """Renew the leases of all realms for which this region is the primary, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 if not self._me:
@@ -90,10 +93,10 @@ class FailOver:
 
     async def _ask_word(self, region: RegionId, mine: Sequence[RealmRecord]) -> None:
         asked, request = self._clock.now_ns(), AskWord(tuple((one.id, one.epoch) for one in mine))
-        with suppress(DwError):  # whoever pulls from there says why
+        with suppress(DwError):  # the replication client reports link errors
             reply, _ = await self._calls.ask(region, request, _ANSWER_S_MAX)
             if not isinstance(reply, Word):
-                raise BadRequest(f"region {region} answers {type(reply).__name__}")
+                raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
             for realm, epoch, home in reply.realms:
                 self._hear(realm, epoch)
                 if home == self._me:
@@ -102,12 +105,13 @@ class FailOver:
     def _hear(self, realm: RealmId, epoch: int) -> None:
         self._later[realm] = max(epoch, self._later.get(realm, 0))
 
-    # ---- a voter ----
+    # ---- voter ----
 
     async def word(self, sender: RegionId, request: AskWord) -> Word:
-        """A home asks whether we stand by it. What was not promised anew is not said to be so.
+        """Handle a primary's lease request. The reply confirms only the grants that were actually renewed.
 
-        Raises DwError: we cannot reach it. Nothing that is changed there could be here, so we do not stand by it.
+        Raises DwError if this region cannot reach the primary. Its changes could not be replicated here, so it gets no
+        grant.
         """
         if request.realms:
             await self._calls.ask(sender, AskWord(()), _BACK_S_MAX)
@@ -123,9 +127,9 @@ class FailOver:
         return Word(tuple((one.id, *latest(one)) for one in told))
 
     async def vote(self, sender: RegionId, request: AskVote) -> Vote:
-        """A region would be the home. Raises BadRequest: it asks for another one."""
+        """Handle a candidate's vote request. Raises BadRequest if the ballot names another region."""
         if request.ballot.region != sender:
-            raise BadRequest(f"region {sender} stands for region {request.ballot.region}")
+            raise BadRequest(f"region {sender} requested a vote on behalf of region {request.ballot.region}")
         objection = self._why_not(request.ballot) if request.trial else await self._cast(request.ballot)
         realm = self._realms.get(request.ballot.realm)
         return Vote(objection, 0 if realm is None else latest(realm)[0])
@@ -134,7 +138,7 @@ class FailOver:
         return why_not(self._metadata.state, self._words, asked, self._clock.now_ns())
 
     async def _cast(self, asked: Ballot) -> str:
-        """Vote so, for good; returns why not."""
+        """Cast a vote durably. Return the objection, or an empty string on success."""
         objection = self._why_not(asked)
         if objection:
             return objection
@@ -143,14 +147,14 @@ class FailOver:
         except NamespaceRefusal as refusal:
             if refusal.number != errno.ESTALE:
                 raise
-            return "it has heard something else meanwhile"
+            return "its record of the realm changed in the meantime"
         await self._metadata.barrier()
         return ""
 
-    # ---- a region that stands ----
+    # ---- candidate ----
 
     async def run_leading(self) -> None:
-        """Until this node leads no more: take the place of homes that are lost."""
+        """Take over realms whose primary region is lost, for as long as this node is the leader."""
         while True:
             if not self._me:
                 await self._changed.wait()
@@ -160,18 +164,22 @@ class FailOver:
                     await self._metadata.perform(EndVoting(realm.id, realm.epoch))
             lost = [one.id for one in self._realms.values() if self._is_lost(one)]
             if lost:
-                await trio.sleep(random.uniform(0.0, RENEW_S))  # noqa: S311 - so that one stands before the others
+                await trio.sleep(random.uniform(0.0, RENEW_S))  # noqa: S311  # jitter avoids split votes
             for number in lost:
                 with suppress(DwError):
                     await self._stand(self._realms[number])
 
     def _is_over(self, realm: RealmRecord) -> bool:
-        """Whether nobody can have most votes any more for what this region is the home of."""
+        """Return whether voting can end for a local realm, because no candidate can win a majority any more."""
         is_ending = realm.home == self._me and realm.former_voters and not realm.voters
         return bool(is_ending) and is_known(self._metadata.state, realm) and self._levels.holds(realm)
 
     def _is_lost(self, realm: RealmRecord) -> bool:
-        """Whether its home seems to be, and this region could be it; or it is, and others have given it up."""
+        """Return whether this region should stand for election.
+
+        That is the case if the primary appears lost, or if this region is the primary but other regions have moved to a
+        later epoch.
+        """
         if self._me not in realm.voters or region_rows.is_witness(self._metadata.state):
             return False
         if realm.home == self._me:
@@ -191,26 +199,26 @@ class FailOver:
         hoped = replace(asked, reached=_ALL) if has_rest else asked
         if not await self._has_most(realm, AskVote(hoped, trial=True)) or await self._cast(asked):
             return
-        if has_rest:  # only now: the old home, which hears no more from here, would take it that we have the bytes
+        if has_rest:  # only after voting: the old primary must not conclude that this region has the data
             await heir.inherit(witnesses, passing=True)
             asked = ballot(self._metadata.state, self._realms[realm.id], epoch)
         if asked is None or not await self._has_most(realm, AskVote(asked, trial=False)):
             return
         if await may_be_elsewhere(self._metadata.state, realm):
-            return  # more has come from the home meanwhile
+            return  # more changes arrived from the primary meanwhile
         taken = replace(shown(self._realms[realm.id]), home=self._me, epoch=epoch, closed=False)
         await self._metadata.perform(taken)
-        _log.warning("this region is the home of realm %d now: most voted so; region %d was it", realm.id, realm.home)
+        _log.warning("this region was elected primary of realm %d, replacing region %d", realm.id, realm.home)
 
     async def _has_most(self, realm: RealmRecord, request: AskVote) -> bool:
-        """Whether most voters vote so, with this region."""
+        """Request votes, and return whether a majority of voters, including this region, granted them."""
         votes = [self._me]
 
         async def ask(region: RegionId) -> None:
             with suppress(DwError):
                 reply, _ = await self._calls.ask(region, request, _ANSWER_S_MAX)
                 if not isinstance(reply, Vote):
-                    raise BadRequest(f"region {region} answers {type(reply).__name__}")
+                    raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
                 self._hear(realm.id, reply.epoch)
                 if not reply.objection:
                     votes.append(region)

@@ -1,7 +1,7 @@
-"""The bytes of segments that were written just now, for the answers that they go along with (ADR 26).
+"""Cache of recently written segments, for replication replies that carry data inline (ADR 26).
 
-Rules: shards are written around the page cache, so each region's answer would wait for a disk to give them back. A
-segment never changes and no id is used twice: what is here is never old. What is not here is read.
+Shards bypass the page cache, so without this cache every reply to a region would wait for a disk read. Segments are
+immutable and ids are never reused, so entries cannot be stale. On a miss, the segment is read from the bricks.
 """
 
 from typing import Final
@@ -10,23 +10,23 @@ from dwd.codec.memory import Buffer
 from dwd.model.ids import SegmentId
 from dwd.model.units import MIB
 
-_BYTES_MAX: Final = 4 * MIB  # drop the oldest
+_BYTES_MAX: Final = 4 * MIB  # the oldest entries are evicted
 _SEGMENTS_MAX: Final = 64  # likewise
 
 
 class FreshBytes:
-    """Of this node."""
+    """This node's cache of recently written segments."""
 
     def __init__(self) -> None:
-        self._kept: dict[SegmentId, bytes] = {}  # the oldest first
+        self._kept: dict[SegmentId, bytes] = {}  # oldest first
 
     def note(self, segment: SegmentId, payload: Buffer) -> None:
-        """It is on our bricks. A copy is kept: the buffer is the writer's."""
+        """Cache a segment that was just stored. The payload is copied, because the writer owns the buffer."""
         kept = self._kept
         kept[segment] = bytes(payload)
         while len(kept) > _SEGMENTS_MAX or sum(map(len, kept.values())) > _BYTES_MAX:
             del kept[next(iter(kept))]
 
     def find(self, segment: SegmentId) -> bytes | None:
-        """Its bytes, if they are still here."""
+        """Return the segment's data, or None if it is not cached."""
         return self._kept.get(segment)

@@ -1,6 +1,6 @@
-"""Replication between regions, as a program may ask for it: the six verbs that the project began with.
+"""The Python API for geo-replication.
 
-Each is also a verb of the admin socket and of the command line, which use these methods.
+Each of its six methods also implements the corresponding command of the admin socket and the command line.
 """
 
 from typing import Protocol
@@ -11,34 +11,38 @@ from dwd.wire.reports_regions import GeoLevelName, RealmReport, RegionListReport
 
 
 class GeoReplication(Protocol):
-    """What the node that leads a region does. Each raises a Refusal, and then nothing has changed, or a Fault."""
+    """Geo-replication operations, served by a region's leader.
+
+    Each method may raise a Refusal, in which case nothing has changed, or a Fault.
+    """
 
     async def add_region(self, token: str, listen: str = "", *, witness: bool = False) -> RegionReport:
-        """Make this volume, which must be empty, a region of the group that made a token (`dwd region add`).
+        """Join this volume, which must be empty, to the region group that issued `token` (`dwd region add`).
 
-        A witness votes, and has no data.
+        A witness region votes but stores no file data.
         """
 
     async def remove_region(self, region: str, *, force: bool = False, dry_run: bool = False) -> RegionReport:
-        """Take a region out of the group for good (`dwd region remove`).
+        """Remove a region from the group permanently (`dwd region remove`).
 
-        Without `force` it is refused if that one is the home of something, or has changes that are nowhere else.
+        Without `force`, this is refused if the region is the primary of a realm or has changes that exist nowhere else.
         """
 
     def replication_status(self, region: str = "") -> RegionListReport:
-        """How far one region, or each, is: in seconds, bytes and commands (`dwd region ls`, `status`)."""
+        """Return the lag of one or all regions in seconds, bytes and commands (`dwd region ls`, `status`)."""
 
     async def force_sync(self, region: str) -> RegionReport:
-        """Begin to compare all that a region is the home of with what is here (`dwd region sync`).
+        """Start a full resync of all realms for which `region` is the primary (`dwd region sync`).
 
-        Active-active directories that were found unlike are copied anew, and are read-only here until then.
+        Active-active directories that were found to differ are copied again, and are read-only in this region until
+        that completes.
         """
 
     async def resolve_conflict(self, conflict: str, keep: Keep | None, take: str = "") -> ConflictResolveReport:
-        """Say which version of a file counts that two regions changed at once (`dwd conflict resolve`).
+        """Choose which version to keep of a file that two regions changed concurrently (`dwd conflict resolve`).
 
-        `take`, with no `keep`: the path of a third file that takes the place of both.
+        Instead of `keep`, pass `take` with the path of a third file that replaces both versions.
         """
 
     async def set_consistency_level(self, path: str, level: GeoLevelName) -> RealmReport:
-        """Say in how many regions a change below a directory must be before it is acknowledged (`dwd geo level`)."""
+        """Set how many regions must have a change under `path` before it is acknowledged (`dwd geo level`)."""

@@ -1,8 +1,8 @@
-"""Words of other regions, of how far they have our outbox, that count already and are logged a moment later (ADR 26).
+"""Replication acknowledgments that take effect immediately and are logged shortly afterward (ADR 26).
 
-Rules: a word is true whether or not it is logged; the log is how other nodes hear of it. So one is held only by a node
-that is alone. Its region is answered when it is logged, or when a later word has taken its place: a region says its
-last word again until that is answered, so none is lost with this process.
+An acknowledgment from a remote region is valid whether or not it is logged. The log only informs the other nodes, so
+logging is deferred only in a single-node cluster. The region gets its reply once the acknowledgment is logged or
+superseded. It repeats its latest acknowledgment until it gets a reply, so none is lost if this process crashes.
 """
 
 from collections.abc import Callable
@@ -15,32 +15,32 @@ from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
 from dwd.namespace.records import RegionRecord
 
-HELD_S: Final = 0.02  # who was answered has asked for the next change by then, and waits for the link
+HELD_S: Final = 0.02  # by then the client has submitted its next change and is waiting for the link
 
 
 @attrs.define(eq=False)
 class _Word:
     index: LogIndex
-    due: float  # trio's: of the first of those whose place it has taken
+    due: float  # trio time; inherited from the first acknowledgment that this one superseded
     replaced: trio.Event = attrs.field(factory=trio.Event)
 
 
 class HeldWords:
-    """At most one of each region."""
+    """The deferred acknowledgments, at most one per region."""
 
     def __init__(self, is_alone: Callable[[], bool], heard: Callable[[], None]) -> None:
-        """`heard` is called when one more counts."""
+        """Initialize the table. `heard` is called whenever an acknowledgment takes effect."""
         self._is_alone = is_alone
         self._heard = heard
         self._held: dict[RegionId, _Word] = {}
 
     def reach(self, region: RegionRecord) -> LogIndex:
-        """How far it has our outbox."""
+        """Return the outbox index that a region has acknowledged, including a deferred acknowledgment."""
         word = self._held.get(region.id)
         return region.acked if word is None else max(region.acked, word.index)
 
     async def hold(self, region: RegionId, index: LogIndex) -> bool:
-        """Let a word count. Returns whether it is to be logged, now: else a later one will be."""
+        """Apply and defer an acknowledgment. Return True if it must now be logged, or False if superseded."""
         if not self._is_alone():
             return True
         before = self._held.get(region)

@@ -1,4 +1,4 @@
-"""Have what witnesses keep of a lost home's changes, before taking its place."""
+"""Catch-up from witnesses: fetching a lost primary's changes before replacing it."""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -24,16 +24,17 @@ _ANSWER_S_MAX: Final = 3.0
 
 @attrs.frozen
 class Heir:
-    """Of one home."""
+    """The catch-up procedure for one lost primary region."""
 
     metadata: Metadata
     calls: RegionCalls
     home: RegionId
 
     async def inherit(self, regions: Iterable[RegionId], *, passing: bool) -> bool:
-        """From those of these that are witnesses, and answer. Says whether `passing` would bring more.
+        """Apply the changes held by the reachable witnesses among `regions`.
 
-        `passing`: also passable writes, whose bytes are then missing here, and what follows them.
+        With `passing`, also apply passable writes, whose data is then marked missing here, and the changes after them.
+        Returns whether `passing` would yield more changes.
         """
         has_rest = False
         for witness in self._witnesses(regions):
@@ -42,7 +43,7 @@ class Heir:
         return has_rest
 
     async def would_reach(self, regions: Iterable[RegionId]) -> LogIndex:
-        """How far we would have that home then, with passable writes. Nothing is logged."""
+        """Return the outbox index that catch-up with passable writes would reach. Nothing is logged."""
         record = region_rows.find_region(self.metadata.state, self.home)
         reached = LogIndex(0) if record is None else record.applied
         for witness in self._witnesses(regions):
@@ -56,10 +57,10 @@ class Heir:
         return [one.id for one in records if one is not None and one.witness and one.is_present]
 
     async def _next(self, witness: RegionId, after: LogIndex) -> tuple[tuple[Shipped, ...], tuple[Shipped, ...]]:
-        """What it has behind that index: up to the first write with bytes, and with the passable ones."""
+        """Return a witness's entries after `after`, both up to the first data write and with passable writes."""
         reply, _ = await self.calls.ask(witness, AskFeed(after, 0.0, origin=self.home), _ANSWER_S_MAX)
         if not isinstance(reply, Feed):
-            raise BadRequest(f"region {witness} answers {type(reply).__name__}")
+            raise BadRequest(f"unexpected reply {type(reply).__name__} from region {witness}")
         plain = tuple(takewhile(lambda one: not names_bytes(one.operation), reply.entries))
         may_pass = all_nodes_are(self.metadata.state, WITH_MISSING_BYTES)
         return plain, tuple(takewhile(lambda one: not holds_up(one), reply.entries)) if may_pass else plain
@@ -73,5 +74,5 @@ class Heir:
                 return bool(every)
             done = await self.metadata.perform(Replicate(self.home, record.applied, entries, entries[-1].index))
             if done.value < entries[0].index:
-                break  # it waits for changes of a third region
+                break  # blocked on changes from a third region
         return False

@@ -1,7 +1,8 @@
-"""Segments that another region names, and whose bytes are here already: a copy of a large file does not cross the link.
+"""Deduplication of replicated segments, so that a copy of a large file does not cross the link again.
 
-Rules: a segment is known by its digest, and what is read in its place is held against that. This is a cache of the
-node that leads: of what the volume had when it began to, and of what has come since. What it lacks is fetched.
+Segments are matched by digest, and the local data is verified against that digest when it is read. The index is a cache
+on the leader. It covers the segments that existed when the node became leader and those received since. On a miss, the
+segment is fetched.
 """
 
 from collections import OrderedDict
@@ -20,13 +21,13 @@ from dwd.namespace.state import State
 from dwd.services.segments.segments import Segments
 from dwd.services.timing.leisure import Leisure
 
-_BYTES_LEAST: Final = 256 * KIB  # smaller ones hold pieces of several files, as they happened to be written
-_KNOWN_MAX: Final = 100_000  # drop the oldest: 20 MiB, for up to 800 GiB of files
-_ROWS: Final = 256  # looked at in one turn of the loop
+_BYTES_LEAST: Final = 256 * KIB  # smaller segments hold arbitrary pieces of several files and rarely match
+_KNOWN_MAX: Final = 100_000  # the oldest entries are evicted; 20 MiB of memory covers up to 800 GiB of files
+_ROWS: Final = 256  # rows scanned per event loop turn
 
 
 class KnownBytes:
-    """Of all regions that are followed."""
+    """An index of local segments by digest, shared by all replication sources."""
 
     def __init__(self, state: State, segments: Segments) -> None:
         self._state = state
@@ -34,7 +35,7 @@ class KnownBytes:
         self._by_digest: OrderedDict[bytes, SegmentId] = OrderedDict()
 
     def note(self, segment: Segment) -> None:
-        """It is on our bricks."""
+        """Index a segment that is stored on the local bricks."""
         if segment.length >= _BYTES_LEAST:
             self._by_digest[segment.digest] = segment.id
             self._by_digest.move_to_end(segment.digest)
@@ -42,7 +43,7 @@ class KnownBytes:
                 self._by_digest.popitem(last=False)
 
     async def look_through(self) -> None:
-        """Note all that the volume has."""
+        """Index all segments of the volume."""
         leisure, first = Leisure(), SegmentId(0)
         while rows := list(self._state.store.range(keys.segment(first), keys.table(b"S")[1], _ROWS)):
             for _, raw in rows:
@@ -51,7 +52,7 @@ class KnownBytes:
             await leisure.rest()
 
     async def read(self, theirs: Segment) -> Buffer | None:
-        """The bytes of another region's segment; None: they have to be fetched."""
+        """Return a remote segment's data from an identical local segment, or None if it must be fetched."""
         number = self._by_digest.get(theirs.digest)
         ours = None if number is None else self._state.find_segment(number)
         if ours is None or ours.length != theirs.length:

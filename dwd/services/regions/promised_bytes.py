@@ -1,8 +1,8 @@
-"""Whether bytes are missing here that are to outlive their home (ADR 31).
+"""Checks for locally missing data that must survive the loss of its primary region (ADR 31).
 
-Rules: while some are, this region is like one that is being synced. It does not say how far it is, for that word would
-count as a copy of them; and it does not take the home's place while a third region may have them, which would then get
-our missing bytes in the place of its own.
+While such data is missing, this region behaves as if it were being resynced. It does not acknowledge its position,
+because the acknowledgment would count as a copy of the data. It also does not replace the primary while a third region
+may have the data, because that region's copy would then be overwritten with missing ranges.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,17 +13,18 @@ import trio
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import RegionId
 from dwd.namespace import missing, region_rows
-from dwd.namespace.realms import is_promised
 from dwd.namespace.records import RealmRecord
+from dwd.namespace.region_rows import is_promised
 from dwd.namespace.state import State
 
-_ROWS: Final = 256  # files looked at in one turn of the loop
+_ROWS: Final = 256  # files scanned per event loop turn
 
 
 async def hold_up_word(state: State, region: RegionId, lost_there: Mapping[InodeNumber, LogIndex]) -> bool:
-    """Whether another region is not to hear how far we have its outbox.
+    """Return whether acknowledgments to `region` must be withheld because data is missing here.
 
-    `lost_there`: files, as of missing.changed(), of which it misses the same: else no write of it would count again.
+    `lost_there` maps files to the `missing.changed()` index at which that region is known to miss the same data. Those
+    files are ignored; otherwise none of its writes could be acknowledged again.
     """
 
     def is_owed(number: InodeNumber, realm: RealmRecord) -> bool:
@@ -33,7 +34,7 @@ async def hold_up_word(state: State, region: RegionId, lost_there: Mapping[Inode
 
 
 async def may_be_elsewhere(state: State, realm: RealmRecord) -> bool:
-    """Whether a realm lacks some here, and there is a region with data beside its home and this one."""
+    """Return whether the realm has missing data here and a third data region exists that may have it."""
     two = {state.volume.region, realm.home}
     if len(two) == 1 or not any(one.has_data and one.id not in two for one in region_rows.regions(state)):
         return False
@@ -41,7 +42,7 @@ async def may_be_elsewhere(state: State, realm: RealmRecord) -> bool:
 
 
 def may_count_elsewhere(state: State, home: RegionId) -> bool:
-    """Whether small writes of a home may be acknowledged that no other region with data has: by a witness's word."""
+    """Return whether a witness may have acknowledged small writes of `home` that no other data region has."""
     has_witness = any(one.witness and one.is_present for one in region_rows.regions(state))
     return has_witness and any(one.home == home and is_promised(one) for one in region_rows.realms(state).values())
 

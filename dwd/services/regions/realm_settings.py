@@ -1,7 +1,8 @@
-"""Which region is the home of what, and how changes of it are taken: as an operator asks for it.
+"""Admin operations on realms: primary region, mode, consistency level and failover.
 
-Rules: the home speaks for a realm, and whoever takes its place (promoting.py). A home that closed a realm for nobody
-takes changes again after a while.
+Only a realm's primary region changes its settings, apart from a region that takes over
+(`dwd.services.regions.promoting`). If a primary froze a realm and no region takes over, it unfreezes the realm after a
+timeout.
 """
 
 import errno
@@ -26,9 +27,10 @@ from dwd.namespace.change_effects import LAST_WRITE_WINS, POLICY
 from dwd.namespace.comparing import NAMED_MAX
 from dwd.namespace.contested import MANUAL
 from dwd.namespace.locating import paths, resolve
-from dwd.namespace.realms import is_leased, may_fail_over, next_realm, shown
+from dwd.namespace.realms import may_fail_over, next_realm, shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import PutRealm, TakeMixture
+from dwd.namespace.region_rows import is_leased
 from dwd.namespace.reshaping import needs_agreement
 from dwd.ports import RegionCalls
 from dwd.services.metadata.snapshots import Snapshots
@@ -41,8 +43,8 @@ from dwd.wire.reports_regions import GeoLevelName, GeoModeName, PromoteReport, R
 
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 5.0
-_KNOWN_S_MAX: Final = 15.0  # until regions that have just joined know each other
-CLOSED_S_MAX: Final = 90.0  # longer than that: nobody took over
+_KNOWN_S_MAX: Final = 15.0  # time for newly joined regions to learn of each other
+CLOSED_S_MAX: Final = 90.0  # unfreeze a realm if no region has taken over by then
 _KEEP_BOTH: Final = b"keep-both"
 _VALUE_BYTES_SHOWN: Final = 40
 _MODES: Final[dict[RealmMode, GeoModeName]] = {RealmMode.HOME: "home", RealmMode.ACTIVE_ACTIVE: "active-active"}
@@ -58,13 +60,13 @@ _LEVEL_NAMES: Final = {name: level for level, name in _LEVELS.items()}
 
 @attrs.define(eq=False)
 class RealmSettings:
-    """On every node; what it changes goes through the log."""
+    """The realm settings service on each node. All changes go through the log."""
 
     regions: Regions
     calls: RegionCalls
     snapshots: Snapshots
     agreeing: Agreeing
-    _closed: dict[RealmId, float] = attrs.field(factory=dict, init=False)  # since when, as far as was looked
+    _closed: dict[RealmId, float] = attrs.field(factory=dict, init=False)  # when first seen frozen
 
     @property
     def _realms(self) -> dict[RealmId, RealmRecord]:
@@ -81,25 +83,28 @@ class RealmSettings:
         forwards: bool | None = None,
         fails_over: bool | None = None,
     ) -> RealmReport:
-        """Say how changes of a directory and all below it are taken; what is None stays.
+        """Change the replication settings of a directory tree. Settings given as None are left unchanged.
 
         Raises:
-            NamespaceRefusal: there is no such path.
+            NamespaceRefusal: the path does not exist.
             NothingToDo: this volume has no regions.
-            RegionRefused: another region is its home, or it cannot be set apart.
-            Overloaded: it cannot fail over until all regions know each other; or they have to agree, and do not.
+            RegionRefused: another region is the primary, or the directory cannot become a realm.
+            Overloaded: failover needs all regions to know each other, or the regions did not reach agreement.
         """
         top = resolve(self.regions.metadata.state, volume_path(path))
         if (mode, level, forwards, fails_over) != (None,) * 4:
             wish = partial(self._wished, path, mode, level, forwards=forwards, fails_over=fails_over)
             said = wish()
-            if fails_over is not None and may_fail_over(said) and len(said.voters) >= VOTERS_MIN:  # else it is refused
+            # otherwise apply refuses it
+            if fails_over is not None and may_fail_over(said) and len(said.voters) >= VOTERS_MIN:
                 await self._introduce(said.voters)
             async with self.agreeing.turn():
                 await self._say(wish)
         now = self._realms.get(self.regions.metadata.state.inode(top.number).realm)
         if now is None:
-            raise NothingToDo("this volume has no regions: `dwd region token create` makes it the first of a group")
+            raise NothingToDo(
+                "this volume has no regions: `dwd region token create` makes it the first region of a group"
+            )
         return RealmReport(path=path, realm=self._row(now, path))
 
     def _wished(
@@ -111,7 +116,7 @@ class RealmSettings:
         forwards: bool | None,
         fails_over: bool | None,
     ) -> PutRealm:
-        """The command for that, as things are now."""
+        """Build the command for the requested settings from the current state."""
         top = resolve(self.regions.metadata.state, volume_path(path))
         realm = self._realm_at(top)
         chosen = realm or self._new(top)
@@ -123,11 +128,11 @@ class RealmSettings:
             forwards=chosen.forwards if forwards is None else forwards,
         )
         if realm is None and not may_fail_over(said):
-            said = replace(said, voters=())  # those of the directory above
+            said = replace(said, voters=())  # do not inherit the parent realm's voters
         return said if fails_over is None else self._failing_over(said, fails_over=fails_over)
 
     async def _say(self, wish: Callable[[], PutRealm]) -> None:
-        """While the regions come to agree, the path may come to mean another directory."""
+        """Apply the settings, with agreement if needed. The path is resolved again after the regions agree."""
         said = wish()
         realm = self._concerned(said)
         if not (needs_agreement(realm, said) and self.regions.metadata.state.inode(said.root).is_directory):
@@ -142,21 +147,26 @@ class RealmSettings:
         await self.agreeing.while_agreed(realm, say)
 
     def _concerned(self, said: PutRealm) -> RealmRecord:
-        """Its realm, or the one in which it is to be made."""
+        """Return the realm that the command changes, or the parent realm if it creates one."""
         return self._realms[self.regions.metadata.state.inode(said.root).realm]
 
     def _failing_over(self, realm: PutRealm, *, fails_over: bool) -> PutRealm:
-        """With all regions that there are as voters, or none. Raises NothingToDo: it is so."""
+        """Return the command with all current regions as voters, or with none. Raises NothingToDo if unchanged."""
         every = (one.id for one in region_rows.regions(self.regions.metadata.state) if one.is_present)
         voters = tuple(every) if fails_over else ()
         if voters == realm.voters:
-            raise NothingToDo("these regions decide it already" if voters else "it does not fail over by itself")
+            raise NothingToDo(
+                "automatic failover is already enabled with these regions"
+                if voters
+                else "automatic failover is already off"
+            )
         return replace(realm, voters=voters)
 
     async def _introduce(self, voters: Collection[RegionId]) -> None:
-        """Have each know the others: once the home is lost, who does not know another does not let it in.
+        """Make sure that all voters know each other, since they reject unknown regions once the primary is lost.
 
-        Raises Overloaded: one of them is away, or has not taken it in; one that has just joined is waited for.
+        Waits for regions that have just joined. Raises Overloaded if a voter is offline or still does not know all
+        others.
         """
         problem = ""
         with trio.move_on_after(_KNOWN_S_MAX):
@@ -168,10 +178,10 @@ class RealmSettings:
                 if not problem:
                     return
                 await trio.sleep(0.2)
-        raise Overloaded(f"the regions that would decide do not all know each other yet ({problem}): ask again")
+        raise Overloaded(f"the voting regions do not all know each other yet ({problem}): try again")
 
     async def _who_lacks(self, voters: Collection[RegionId]) -> str:
-        """Tell the others who is a region, and return what one of them does not know then."""
+        """Send the region list to all voters, and describe any region that one of them still does not know."""
         every = tuple(map(told, region_rows.regions(self.regions.metadata.state)))
         for voter in voters:
             if voter == self.regions.me:
@@ -179,25 +189,29 @@ class RealmSettings:
             reply, _ = await self.calls.ask(voter, AskRegions(every), _ANSWER_S_MAX)
             known = {one.id for one in reply.regions} if isinstance(reply, KnownRegions) else set()
             if missing := set(voters) - known:
-                return f"region {self._name(voter)} lacks {', '.join(map(self._name, sorted(missing)))}"
+                return f"region {self._name(voter)} does not know {', '.join(map(self._name, sorted(missing)))}"
         return ""
 
     def _realm_at(self, top: Inode) -> PutRealm | None:
-        """The realm that a directory is the top of, as it would be said."""
+        """Return the realm rooted at this directory as a command, or None if there is none."""
         found = next((one for one in self._realms.values() if one.root == top.number), None)
         return None if found is None else shown(found)
 
     def _new(self, top: Inode) -> PutRealm:
-        """One that begins here."""
+        """Return the command for a new realm rooted at this directory."""
         if not self.regions.me:
-            raise NothingToDo("this volume has no regions: `dwd region token create` makes it the first of a group")
+            raise NothingToDo(
+                "this volume has no regions: `dwd region token create` makes it the first region of a group"
+            )
         above = self._realms[top.realm]
         about = (top.number, above.home, 1, above.mode, above.level, above.forwards)
         return PutRealm(next_realm(self.regions.metadata.state), *about, voters=above.voters)
 
     def _check_home(self, realm: PutRealm) -> None:
         if realm.home != self.regions.me:
-            raise RegionRefused(f"region {self._name(realm.home)} is its home: say that there")
+            raise RegionRefused(
+                f"region {self._name(realm.home)} is the primary of this directory: run the command there"
+            )
 
     async def _put(self, realm: PutRealm | TakeMixture) -> None:
         try:
@@ -224,7 +238,7 @@ class RealmSettings:
         )
 
     def _conflicts(self, realm: RealmRecord) -> str:
-        """A value that is no policy cannot be refused by the log: regions of an older version take it."""
+        """Describe the realm's conflict policy. The log cannot refuse invalid values, as older regions accept them."""
         state = self.regions.metadata.state
         if realm.mode is not RealmMode.ACTIVE_ACTIVE or region_rows.is_witness(state):
             return ""
@@ -232,10 +246,10 @@ class RealmSettings:
         said = _KEEP_BOTH if value is None else value
         if said in {_KEEP_BOTH, LAST_WRITE_WINS, MANUAL}:
             return shown_name(said)
-        return f"keep-both, for `{shown_name(said[:_VALUE_BYTES_SHOWN])}` is no policy"
+        return f"keep-both, because `{shown_name(said[:_VALUE_BYTES_SHOWN])}` is not a valid policy"
 
     async def rows(self) -> Iterator[RealmRow]:
-        """All realms. A witness has no directories: it asks their homes where they are."""
+        """List all realms. A witness has no directories, so it requests the paths from the primary regions."""
         realms = [one for one in self._realms.values() if one.root]
         told: dict[InodeNumber, bytes] = {}
         if region_rows.is_witness(self.regions.metadata.state):
@@ -247,7 +261,7 @@ class RealmSettings:
         return self._rows(realms, told.items())
 
     async def _ask_paths(self, home: RegionId, roots: Sequence[InodeNumber], told: dict[InodeNumber, bytes]) -> None:
-        with suppress(DwError):  # then their numbers are shown
+        with suppress(DwError):  # on failure, inode numbers are shown
             for first in range(0, len(roots), NAMED_MAX):
                 request = AskLeaves(tuple(roots[first : first + NAMED_MAX]), (), with_paths=True)
                 reply, _ = await self.calls.ask(home, request, _ANSWER_S_MAX)
@@ -260,66 +274,66 @@ class RealmSettings:
         named = (shown_name(found[one.root]) if one.root in found else f"inode {one.root}" for one in realms)
         return map(self._row, realms, named)
 
-    # ---- another home ----
+    # ---- changing the primary ----
 
     async def promote(self, name: str, path: str, *, force: bool, dry_run: bool) -> PromoteReport:
-        """Make this region the home of a realm, or of all.
+        """Make this region the primary of one realm, or of all realms.
 
         Raises:
-            NothingToDo: it is already.
-            Refusal: another region was named: it is that one which takes over.
-            RegionRefused: this region is a witness; or the path has no home of its own; or what is here is a mixture,
-                most regions decide, or another one has taken over or may have acknowledged bytes or changes that are
-                missing here, and `force` does not waive that.
-            Overloaded: the home goes on, and there is too much that has not come yet.
+            NothingToDo: this region is already the primary.
+            Refusal: `name` is another region; the command must be run in the region that takes over.
+            RegionRefused: this region is a witness, or the path is not the root of a realm. Unless `force` is set, also
+            if the local copy is partially resynced, automatic failover is on, or another region has taken over or may
+            have acknowledged data or changes that are missing here.
+            Overloaded: the primary is still running, and the backlog is too large.
         """
         if name and self.regions.find(name).id != self.regions.me:
-            raise Refusal(f"it is region {name} that takes over: say `dwd region promote` there")
+            raise Refusal(f"to promote region {name}, run `dwd region promote` in that region")
         self.regions.check_has_data(self.regions.me)
         only = None if not path else resolve(self.regions.metadata.state, volume_path(path)).number
-        whole = (one for one in self._realms.values() if one.root)  # one that was dissolved is part of another
+        whole = (one for one in self._realms.values() if one.root)  # a dissolved realm is part of another
         wanted = [one for one in whole if one.home != self.regions.me and only in {None, one.root}]
         if self.regions.me and only is not None and all(one.root != only for one in self._realms.values()):
             raise RegionRefused(
-                f"{path} has no home of its own: `dwd geo mode PATH home`, said at its home, gives a directory one"
+                f"{path} is not the root of a realm: to make it one, run `dwd geo mode PATH home` in its primary region"
             )
         if not wanted:
-            raise NothingToDo("this region is the home of that already, or of nothing because there are no regions")
+            raise NothingToDo("this region is already the primary, or the volume has no regions")
         warning = await Promotion(self.regions, self.calls, self.snapshots, self._put, force, dry_run).run(wanted)
         rows = tuple(self._rows([self._realms[one.id] for one in wanted if self._realms[one.id].root]))
         return PromoteReport(realms=rows, dry_run=dry_run, warning=warning)
 
     async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
-        """Another region is about to take over: from now on nothing is taken here.
+        """Freeze a realm so that another region can take it over.
 
         Raises:
-            RegionRefused: this region is not its home any more. Its record says who is.
-            Overloaded: not now.
-            Unreachable: the log takes nothing.
+            RegionRefused: this region is no longer the primary. The realm's record names the current one.
+            Overloaded: the realm cannot be frozen now; retry.
+            Unreachable: the log is not accepting commands.
         """
         if self.agreeing.is_busy:
-            raise Overloaded("its home is changing a mode or level, or handing a directory over: ask again")
+            raise Overloaded("the primary region is changing a mode or level, or handing over a directory: try again")
         async with self.agreeing.turn():
-            await self.agreeing.recall(_ANSWER_S_MAX / 2)  # who asks would take us for lost
+            await self.agreeing.recall(_ANSWER_S_MAX / 2)  # any longer, and the requester would time out
             with trio.move_on_after(_ANSWER_S_MAX):
                 return await self._close(sender, request)
-        raise Unreachable("its home cannot log anything")
+        raise Unreachable("the primary region cannot write to its log")
 
     async def _close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
         realm = self._realms.get(request.realm)
         if realm is None or (realm.home, realm.epoch) != (self.regions.me, request.epoch):
-            raise RegionRefused(f"region {self.regions.me} is not the home of realm {request.realm}")
+            raise RegionRefused(f"region {self.regions.me} is not the primary of realm {request.realm}")
         if is_leased(realm):
-            raise Overloaded("most regions decided who is its home, and do not know yet that they do not: ask again")
+            raise Overloaded("a majority of regions do not know yet that automatic failover was turned off: try again")
         if not realm.closed:
-            _log.info("region %d takes over realm %d: nothing is changed in it here", sender, realm.id)
+            _log.info("region %d is taking over realm %d: the realm is frozen here", sender, realm.id)
             await self._put(replace(shown(realm), closed=True))
         state = self.regions.metadata.state
-        last = outbox.last(state, self._realms[realm.id].changed)  # the record also changes by what is never shipped
+        last = outbox.last(state, self._realms[realm.id].changed)  # local-only commands also change the record
         return RealmClosed(max(last, state.volume.outbox_after))
 
     async def open_again(self) -> None:
-        """On the leader, now and then: what was closed for somebody who has not taken over."""
+        """Unfreeze realms that no region has taken over in time. Called periodically on the leader."""
         if self.agreeing.is_busy:
             return
         now = trio.current_time()
@@ -327,36 +341,42 @@ class RealmSettings:
         self._closed = {one: self._closed.get(one, now) for one in closed}
         for one, since in self._closed.items():
             if now - since > CLOSED_S_MAX:
-                _log.warning("nobody has taken over realm %d: it is open again", one)
+                _log.warning("no region took over realm %d: it has been unfrozen", one)
                 async with self.agreeing.turn():
                     await self._put(replace(shown(self._realms[one]), closed=False))
 
 
 def _explained(refusal: NamespaceRefusal) -> DwError:
-    """What the namespace's errno means here."""
+    """Translate the errno of a refused realm command into a descriptive error."""
     failure, text = _REFUSALS.get(refusal.number, (None, ""))
     return refusal if failure is None else failure(text)
 
 
 _REFUSALS: Final[dict[int, tuple[type[RegionRefused | Overloaded], str]]] = {
-    errno.ENOTDIR: (RegionRefused, "that is no directory: a file is as the directory that it is in"),
+    errno.ENOTDIR: (RegionRefused, "not a directory: a file uses the settings of its directory"),
     errno.ENOTEMPTY: (
         RegionRefused,
         (
-            f"there are more than {REALM_INODES_MAX} files in it: a directory of that size cannot be set apart; "
-            "say it of a new, empty directory and move the files there, or of smaller directories in it first"
+            f"the directory has more than {REALM_INODES_MAX} files, too many to become a realm; apply the setting "
+            "to a new, empty directory and move the files there, or apply it to smaller subdirectories first"
         ),
     ),
     errno.EXDEV: (
         RegionRefused,
-        "a file in it has a name outside of it, too: what is set apart has all its names inside",
+        "a file in the directory has a hard link outside it: all names of a file must be in the same realm",
     ),
-    errno.EBUSY: (RegionRefused, "what is here of its home is a mixture until the whole sync under way has ended"),
+    errno.EBUSY: (
+        RegionRefused,
+        "the local copy of the primary region is inconsistent until the running full resync completes",
+    ),
     errno.EINVAL: (
         RegionRefused,
-        f"it fails over by itself only in mode home, at level quorum or strong, among {VOTERS_MIN} regions or more",
+        f"automatic failover requires mode home, level quorum or strong, and at least {VOTERS_MIN} regions",
     ),
-    errno.ESTALE: (Overloaded, "it was changed by others meanwhile: ask again"),
-    errno.EAGAIN: (Overloaded, "most regions that decided who is its home do not know yet that they do not: ask again"),
-    errno.EOVERFLOW: (Overloaded, "there are as many realms as there can be"),
+    errno.ESTALE: (Overloaded, "the realm was changed concurrently: try again"),
+    errno.EAGAIN: (
+        Overloaded,
+        "a majority of regions do not know yet that automatic failover was turned off: try again",
+    ),
+    errno.EOVERFLOW: (Overloaded, "the maximum number of realms has been reached"),
 }

@@ -1,8 +1,8 @@
-"""Reads of what has its home elsewhere, where `region_stale_reads_s` bounds how old they may be.
+"""Bounded staleness (`region_stale_reads_s`) for reads of realms whose primary is another region.
 
-Rules: each node asks each home now and then where its outbox ends. Once this node's own state is there, it lacks
-nothing that the home had when the question was sent. So only this node's clock counts, and no leader has to pass
-anything on. A read asks nobody.
+Each node periodically asks each primary where its outbox ends. Once the node's own state reaches that index, it has
+everything that the primary had when the request was sent. Only this node's clock is involved, and the leader does not
+have to relay anything. Reads themselves send no requests.
 """
 
 import math
@@ -25,56 +25,57 @@ from dwd.ports import RegionCalls, SteadyClock
 from dwd.services.metadata.metadata import Metadata
 from dwd.wire.region_messages import AskFeed, Feed
 
-_ASKS_IN_BOUND: Final = 4  # so that one or two may come to nothing
+_ASKS_IN_BOUND: Final = 4  # polls per staleness limit, so that one or two may fail
 _PERIOD_S_MAX: Final = 5.0
 _ANSWER_S_MAX: Final = 5.0
-_PAGES_MAX: Final = 4  # give up until the next time: questions that look for the end of one outbox
-_FIRST_S_MAX: Final = 10.0  # wait: for a home that this node has only begun to ask; later a read is refused at once
+_PAGES_MAX: Final = 4  # requests per poll to find the end of an outbox; then give up until the next poll
+_FIRST_S_MAX: Final = 10.0  # reads wait this long for the first poll of a primary; later they fail immediately
 _LOOK_S: Final = 0.05
 
 
 @attrs.define(eq=False)
 class _Home:
-    """What this node knows of one."""
+    """This node's polling state for one primary region."""
 
     begun: float = attrs.field(factory=trio.current_time)
     staleness: Staleness = attrs.field(factory=lambda: Staleness(-math.inf))
-    end: LogIndex = attrs.field(default=LogIndex(0))  # its outbox reaches so far at least
+    end: LogIndex = attrs.field(default=LogIndex(0))  # lower bound for the end of its outbox
     is_asked: bool = False
 
 
 @attrs.define(eq=False)
 class RecentReads:
-    """On every node, for its mounts."""
+    """The staleness check that each node applies to the reads of its mounts."""
 
     metadata: Metadata
     calls: RegionCalls
-    clock: SteadyClock  # it counts while the machine sleeps
-    bound_s: float | None  # None: there is none
+    clock: SteadyClock  # keeps running during suspend
+    bound_s: float | None  # None: unlimited
     _homes: defaultdict[RegionId, _Home] = attrs.field(factory=lambda: defaultdict(_Home), init=False)
 
     def realm_of(self, number: InodeNumber) -> RealmId | None:
-        """The realm of an inode, if that may be older here than the bound. Asked for each query."""
+        """Return the inode's realm if the local copy may be too stale, otherwise None. Called for each query."""
         if self.bound_s is None:
             return None
         realm = region_rows.realm_of(self.metadata.state, number)
         return None if self._unheard(realm) is None else realm
 
     async def until_recent(self, realm: RealmId) -> None:
-        """Return when a realm may be read, at any read level. Raises Unreachable: it may be older than the bound."""
+        """Wait until a realm may be read, at any read level. Raises Unreachable if it may be too stale."""
         if self.bound_s is None:
             return
         while (home := self._unheard(realm)) is not None:
             if trio.current_time() > self._homes[home.id].begun + _FIRST_S_MAX:
                 raise Unreachable(
-                    f"what is here of its home, region {home.name}, may be older than region_stale_reads_s allows "
-                    f"({self.bound_s:g} s); `dwd region ls` says why, and `dwd region promote` makes this one the home"
+                    f"the local copy of primary region {home.name} may be older than region_stale_reads_s allows "
+                    f"({self.bound_s:g} s); `dwd region ls` shows why, and `dwd region promote` makes this region "
+                    "the primary"
                 )
             await trio.sleep(_LOOK_S)
         await self.metadata.refresh()
 
     def _unheard(self, number: RealmId) -> RegionRecord | None:
-        """The home of a realm, if its news are too old."""
+        """Return the realm's primary region if the local copy may be too stale, otherwise None."""
         realm = region_rows.realms(self.metadata.state).get(number)
         home = None if realm is None else self._home_of(realm)
         if home is None or self.bound_s is None:
@@ -82,14 +83,14 @@ class RecentReads:
         return home if self._now() - self._complete_at(home) > self.bound_s else None
 
     def _home_of(self, realm: RealmRecord) -> RegionRecord | None:
-        """None: the bound is not about that realm."""
+        """Return the realm's primary region, or None if the staleness limit does not apply to the realm."""
         state = self.metadata.state
         if is_changed_here(state, realm) or realm.level is GeoLevel.STRONG or region_rows.is_witness(state):
             return None
         return region_rows.find_region(state, realm.home)
 
     def _complete_at(self, home: RegionRecord) -> float:
-        """The state has all that it had then."""
+        """Return the latest time at which the local state is known to include all of the primary's changes."""
         staleness = self._homes[home.id].staleness
         if not home.torn:
             staleness.reached(home.applied)
@@ -99,7 +100,7 @@ class RecentReads:
         return self.clock.now_ns() / NS_PER_S
 
     async def run(self) -> None:
-        """Until cancelled, if there is a bound."""
+        """Poll the primary regions until cancelled. Returns immediately if there is no staleness limit."""
         async with trio.open_nursery() as nursery:
             while self.bound_s is not None:
                 for home in map(self._home_of, region_rows.realms(self.metadata.state).values()):
@@ -109,8 +110,8 @@ class RecentReads:
                 await trio.sleep(min(self.bound_s / _ASKS_IN_BOUND, _PERIOD_S_MAX))
 
     async def _ask(self, home: RegionRecord, known: _Home) -> None:
-        """What an answer says to be behind it is skipped: a backlog does not cross the link once more for this."""
-        with suppress(DwError):  # whoever pulls from there says why
+        """Find the end of a primary's outbox, skipping ahead so that a backlog is not transferred twice."""
+        with suppress(DwError):  # the replication client reports link errors
             for _ in range(_PAGES_MAX):
                 asked = self._now()
                 reply, _payload = await self.calls.ask(home.id, AskFeed(max(home.applied, known.end), 0), _ANSWER_S_MAX)

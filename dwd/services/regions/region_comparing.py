@@ -1,10 +1,12 @@
-"""Anti-entropy: compare what is here with each home, every hour, after it was away, and after each whole sync (ADR 27).
+"""Anti-entropy: comparison with each primary region hourly, after an outage and after a resync (ADR 27).
 
-Rules: nothing stands still for it. What differs is a finding, with paths. Of a realm that has one home a whole sync
-then brings those inodes again, once ours are copied aside; of an active-active one either side may have what the other
-lacks, so nothing is overwritten until an operator asks for it. When a region takes itself for the home of other realms
-than we do, for good, a whole sync tells who is right, and what is unlike after that is a finding. A comparison changes
-nothing: broken off, it says why, and is due again.
+A comparison blocks nothing. Differences are reported as findings, with paths. For a single-primary realm, the local
+versions are copied to `unshipped` and a full resync then fetches those inodes again. In an active-active realm either
+side may have data that the other lacks, so nothing is overwritten until an operator requests it. If two regions
+persistently disagree about which realms a region is the primary of, one full resync is tried, and any remaining
+disagreement is a finding.
+
+The comparison itself changes nothing. If it is interrupted, it records the reason and is scheduled again.
 """
 
 import logging
@@ -45,24 +47,27 @@ from dwd.wire.region_messages import (
 _log = logging.getLogger("dwd")
 _EVERY_S: Final = 3600.0
 _LOOK_S: Final = 10.0
-_ANSWER_S_MAX: Final = 60.0  # for an answer that reads little
-_ARRIVAL_S_MAX: Final = 60.0  # fail: for what one has to come to the other
+_ANSWER_S_MAX: Final = 60.0  # for requests that read little
+_ARRIVAL_S_MAX: Final = 60.0  # fail: time for the regions to catch up with each other
 _ARRIVAL_LOOK_S: Final = 0.1
-_UNLIKE_S_MAX: Final = 60.0  # for which two may not know the same homes: a promotion is on its way
-_RESTS: Final = 9  # times as long as a comparison took, before the next: a link may come and go all the time
+_UNLIKE_S_MAX: Final = 60.0  # grace period for disagreement about primaries, as during a promotion
+_RESTS: Final = 9  # pause for this multiple of a comparison's duration, in case the link flaps
 
 
 class _OtherRealms(NothingToDo):
-    """Only one of the two takes the other region for the home of these."""
+    """The two regions disagree about whether the remote region is the primary of these realms."""
 
     def __init__(self, realms: frozenset[RealmId]) -> None:
-        super().__init__("the two do not know the same directories as that region's yet")
+        super().__init__("the two regions do not yet agree on which directories that region is the primary of")
         self.realms = realms
 
 
 @attrs.define(eq=False)
 class Comparing:
-    """Any node answers; the leader asks. `mend`: have a whole sync of a region; `keep`: copy files aside before."""
+    """The anti-entropy service. The leader starts comparisons, and any node replies to them.
+
+    `mend` starts a full resync from a region. `keep` preserves copies of local files beforehand.
+    """
 
     metadata: Metadata
     snapshots: Snapshots
@@ -72,13 +77,17 @@ class Comparing:
     keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]]
 
     async def leaves(self, request: AskLeaves) -> Leaves:
-        """Raises NothingToDo: a whole sync is under way; Overloaded: what the other has does not come; BadRequest."""
+        """Describe the requested inodes for a comparing region.
+
+        Raises NothingToDo during a full resync, Overloaded if the requester's changes do not arrive in time, or
+        BadRequest.
+        """
         await self.metadata.refresh()
         me = self.metadata.state.volume.region
         return Leaves(await self._look(me, request.position, request.numbers, with_paths=request.with_paths))
 
     async def digests(self, sender: RegionId, request: AskDigests) -> RealmDigests:
-        """For a region that knows no tree. Raises NothingToDo: one of us has changes that the other lacks."""
+        """Return flat digests for a region without Merkle tree support. Raises NothingToDo if either side lags."""
         its = request.position
         comparing.check_even(self.metadata.state, sender, its)
         return RealmDigests(
@@ -86,9 +95,9 @@ class Comparing:
         )
 
     async def copy_anew(self, region: RegionId) -> str:
-        """If its active-active realms were found unlike ours: keep what differs here, and have them copied (ADR 36).
+        """Recopy a region's active-active realms if they differ, preserving the local versions first (ADR 36).
 
-        Returns what an operator is to know of that; empty: nothing of the kind was found.
+        Returns a message for the operator, or an empty string if no such difference was found.
         """
         progress = self.progress().get(region)
         if progress is None or progress.compared is None or not (found := progress.compared.verdict.merged):
@@ -97,19 +106,24 @@ class Comparing:
         try:
             await self._copy_anew(region, progress.compared.verdict)
         except DwError as failure:
-            return f"{told}, and stay so: {failure}"
-        return f"{told}: ours are kept in `unshipped`; all of that home are read-only here until they have come anew"
+            return f"{told} and were not repaired: {failure}"
+        return (
+            f"{told}: the local versions are kept in `unshipped`; all active-active directories of that primary "
+            "region are read-only here until they have been copied again"
+        )
 
     async def _copy_anew(self, region: RegionId, verdict: Verdict) -> None:
         if not all_apply_as(self.metadata.state, WITH_CUTS):
-            raise NothingToDo("a node of this region is too old to copy them exactly: start it with this version")
+            raise NothingToDo("a node in this region is too old to copy them exactly: upgrade it to this version")
         if len(verdict.differing) + verdict.left_out >= merkle.FOUND_MAX:
-            raise NothingToDo("more may differ than was found: save what is right here, and let this region join anew")
+            raise NothingToDo(
+                "there may be more differences than were found: save the local files you need, and rejoin this region"
+            )
         await self.keep(region, verdict.merged)
         await self.metadata.perform(CopyAnew(region))
 
     async def run(self) -> None:
-        """Until this node leads no more."""
+        """Run comparisons as they become due, for as long as this node is the leader."""
         rests_until: dict[RegionId, float] = {}
         while True:
             await next_beat(_LOOK_S)
@@ -135,7 +149,7 @@ class Comparing:
 
     async def _compare(self, region: RegionId, progress: Progress) -> None:
         if progress.lacking[0] > merkle.FOUND_MAX:
-            raise Overloaded(f"{progress.lacking[0]} of its changes have to come first")
+            raise Overloaded(f"{progress.lacking[0]} of its changes must be replicated first")
         try:
             await self._compare_trees(region, progress)
         except _OtherRealms as unlike:
@@ -145,25 +159,25 @@ class Comparing:
             progress.unlike = None
 
     async def _mend_realms(self, region: RegionId, progress: Progress, realms: frozenset[RealmId]) -> bool:
-        """Have one whole sync, when it has been so for a while. Says whether that is over, and it is a finding."""
+        """Start one full resync if a disagreement about primaries persists. Return whether it is now a finding."""
         now = trio.current_time()
         if progress.unlike is None or progress.unlike.realms != realms:
             progress.unlike = Unlike(realms, now)
         if now - progress.unlike.since < _UNLIKE_S_MAX or progress.lacking[0]:
             return False
         if not progress.unlike.is_synced:
-            _log.warning("region %d and this one do not agree on the home of realms %s", region, sorted(realms))
+            _log.warning("region %d and this region disagree about the primary of realms %s", region, sorted(realms))
             progress.unlike = attrs.evolve(progress.unlike, is_synced=True)
             self.mend(region)
             return False
         known = region_rows.realms(self.metadata.state)
         roots = frozenset(known[one].root if one in known and known[one].root else ROOT for one in realms)
-        named = tuple(f"the home of realm {one}" for one in sorted(realms)[: comparing.NAMED_MAX])
+        named = tuple(f"the primary region of realm {one}" for one in sorted(realms)[: comparing.NAMED_MAX])
         progress.compared, progress.uncompared, progress.is_to_compare = Compared(now, Verdict(roots), named), "", True
         return True
 
     async def _compare_trees(self, region: RegionId, progress: Progress) -> None:
-        if not comparing.realms_of(self.metadata.state, region):  # we may have missed that it is a home
+        if not comparing.realms_of(self.metadata.state, region):  # it may have become a primary unnoticed
             there = await ask(self.calls, region, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
             _check_same_realms(comparing.moment(self.metadata.state, region), there.look.moment)
             progress.compared, progress.is_to_compare = Compared(trio.current_time(), Verdict(), ()), False
@@ -171,13 +185,14 @@ class Comparing:
         descent, began = await self._descend(region)
         verdict = await self._judge(region, descent, began) if descent.found else Verdict()
         if descent.is_cut and not verdict.differing:
-            raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed while it was compared")
+            raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed during the comparison")
         paths = await self._paths(region, sorted(verdict.differing)[: comparing.NAMED_MAX])
         tried = progress.compared.verdict if progress.compared else Verdict()
-        is_new = bool(verdict.mendable - tried.mendable)  # else it was tried in vain, and each try holds the feed up
+        # do not repeat a failed repair: each attempt stalls replication
+        is_new = bool(verdict.mendable - tried.mendable)
         unmended = await self._prepare(region, verdict) if is_new else ""
         if unmended:
-            verdict = attrs.evolve(verdict, mendable=tried.mendable)  # it has not been tried
+            verdict = attrs.evolve(verdict, mendable=tried.mendable)  # no repair was attempted
         progress.compared, progress.uncompared = Compared(trio.current_time(), verdict, paths, unmended), ""
         progress.is_to_compare = False
         level, counts = logging.WARNING if paths else logging.INFO, (len(verdict.differing), verdict.left_out)
@@ -187,9 +202,12 @@ class Comparing:
             self.mend(region)
 
     async def _prepare(self, region: RegionId, verdict: Verdict) -> str:
-        """Keep what a mending would destroy: the home may be the one that is wrong. Says why that cannot be done."""
+        """Preserve the files that a repair would overwrite, since the primary may be the side that is wrong.
+
+        Returns the reason why that is not possible, or an empty string.
+        """
         if verdict.doubts.is_partial:
-            return "more may differ than was found"
+            return "there may be more differences than were found"
         try:
             if verdict.at_stake:
                 await self.keep(region, verdict.at_stake)
@@ -198,17 +216,17 @@ class Comparing:
         return ""
 
     async def _descend(self, region: RegionId) -> tuple[Descent, tuple[Moment, Moment]]:
-        """What differs between a snapshot of ours and one of the other, and the moments of these."""
-        comparing.moment(self.metadata.state, region)  # no snapshot is opened in vain
+        """Diff a local and a remote snapshot, and return the differences and both snapshots' positions."""
+        comparing.moment(self.metadata.state, region)  # fail before opening a snapshot
         async with self.snapshots.held() as state:
             ours = comparing.moment(state, region)
             begun = await ask(self.calls, region, BeginComparing(), ComparingBegun, _ANSWER_S_MAX)
             if begun.version != merkle.VERSION:
-                versions = f"its digests are of version {begun.version}, ours of {merkle.VERSION}"
-                raise ProtocolMismatch(f"{versions}: bring the older of the two up to date")
+                versions = f"it uses digest version {begun.version}, but this region uses version {merkle.VERSION}"
+                raise ProtocolMismatch(f"{versions}: upgrade the older region")
             _check_same_realms(ours, begun.moment)
             descent = await descend(self.calls, region, state, AskSubtrees(begun.comparison, ()), begun.lasts)
-        with suppress(DwError):  # then it gives its snapshot up by itself
+        with suppress(DwError):  # otherwise its snapshot times out
             await ask(self.calls, region, AskSubtrees(begun.comparison, ()), Subtrees, _ANSWER_S_MAX)
         return descent, (ours, begun.moment)
 
@@ -221,7 +239,7 @@ class Comparing:
         return comparing.judge(self.metadata.state, descent.found, began, looks)
 
     async def _paths(self, region: RegionId, numbers: Sequence[InodeNumber]) -> tuple[str, ...]:
-        """What has no name here may have one there."""
+        """Return the paths of the inodes, asking the remote region about those that have no local name."""
         if not numbers:
             return ()
         found = dict((await self._look(region, (), numbers, with_paths=True)).paths)
@@ -233,11 +251,13 @@ class Comparing:
     async def _look(
         self, home: RegionId, other: Seen, numbers: Collection[InodeNumber], *, with_paths: bool = False
     ) -> Look:
-        """When all is here that another region had."""
+        """Wait until this region has reached position `other`, then read the given inodes from a snapshot."""
         deadline = trio.current_time() + _ARRIVAL_S_MAX
         while names := comparing.lacking(self.metadata.state, home, other):
             if trio.current_time() > deadline:
-                raise Overloaded(f"changes of region {', '.join(names)} do not come to one of the two that compare")
+                raise Overloaded(
+                    f"changes from region {', '.join(names)} are not reaching one of the two regions being compared"
+                )
             await trio.sleep(_ARRIVAL_LOOK_S)
         return await self.snapshots.ask(lambda state, _: comparing.look(state, home, numbers, with_paths=with_paths))
 

@@ -1,7 +1,7 @@
-"""Descend our Merkle tree and another region's: for a comparison, and before a whole sync, which goes by it (ADR 27).
+"""Merkle tree diff against a remote region, for comparisons and to scope a full resync (ADR 27).
 
-Rules: a descent changes nothing, so a region that was a moment of its home stays one meanwhile, and can be promoted.
-What a sync would destroy by what is found is copied aside first; if that cannot be done, it is left as it is.
+A diff changes nothing, so a region that holds a consistent copy of its primary keeps it, and can still be promoted.
+Local files that the resync would overwrite are preserved first. If that fails, they are left unchanged.
 """
 
 import logging
@@ -28,26 +28,27 @@ from dwd.wire.region_messages import AskSubtrees, AskSync, RegionReply, RegionRe
 
 _ReplyT = TypeVar("_ReplyT", bound=RegionReply)
 _log = logging.getLogger("dwd")
-READING_S_MAX: Final = 1800.0  # for an answer that reads every inode
-_AGAIN_S: Final = 30.0  # a question is repeated while we make our own answer, or the other would give its snapshot up
+READING_S_MAX: Final = 1800.0  # for requests that read every inode
+_AGAIN_S: Final = 30.0  # repeat the request while computing the local side, to keep the remote snapshot open
 
 
 async def ask(
     calls: RegionCalls, region: RegionId, request: RegionRequest, expected: type[_ReplyT], seconds: float
 ) -> _ReplyT:
-    """Raises what the other does; BadRequest: it answers something else."""
+    """Send a request and return the reply. Raises the remote error, or BadRequest for an unexpected reply."""
     reply, _ = await calls.ask(region, request, seconds)
     if not isinstance(reply, expected):
-        raise BadRequest(f"region {region} answers {type(reply).__name__}")
+        raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
     return reply
 
 
 async def descend(
     calls: RegionCalls, region: RegionId, state: State, asked: AskSubtrees, lasts: Sequence[InodeNumber]
 ) -> Descent:
-    """To its end, of that region's realms. `state`: a snapshot of ours; `lasts`: of the other's.
+    """Run a complete Merkle tree diff of a region's realms.
 
-    `asked`: every question, but for its spans.
+    `state` is a local snapshot, and `lasts` describes the remote one. `asked` is the template for each request, whose
+    spans are filled in.
     """
     tree = Tree(state, comparing.realms_of(state, region, single_home=asked.single_home))
     descent = Descent((*merkle.lasts(state), *lasts))
@@ -59,7 +60,7 @@ async def descend(
 async def _both(
     calls: RegionCalls, region: RegionId, tree: Tree, request: AskSubtrees
 ) -> tuple[Sequence[Subtree], ...]:
-    """Our answer and the other's, made side by side."""
+    """Compute the local and the remote subtree digests concurrently, and return both."""
     ours: list[Subtree] = []
     made = trio.Event()
 
@@ -79,13 +80,13 @@ async def _both(
 
 @attrs.frozen
 class Descending:
-    """Before whole syncs. `keep`: copy files aside that a region's are to take the place of."""
+    """The Merkle tree diff that precedes a full resync. `keep` preserves files that are to be overwritten."""
 
     snapshots: Snapshots
     keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]]
 
     async def differing(self, way: Way, begun: SyncBegun) -> Differing | None:
-        """What that sync is to speak of; None: of every inode."""
+        """Return the inodes that the resync must cover, or None if it must cover all."""
         region, last = way.region, way.progress.compared
         judged = (last.verdict if last else Verdict()).differing
         async with self.snapshots.held() as state:
@@ -95,9 +96,9 @@ class Descending:
             descent = await descend(way.calls, region, state, asked, begun.begun.lasts)
             found = await in_thread(lambda _: sync_descending.differing(state, region, descent))
             if found is None:
-                _log.info("too much differs from region %d for a descent: all its inodes are listed", region)
+                _log.info("too many differences from region %d for a Merkle tree diff: listing all its inodes", region)
                 return None
-            _log.info("the Merkle trees of region %d and ours differ in %d inodes", region, len(descent.found))
+            _log.info("the Merkle trees of region %d and this region differ in %d inodes", region, len(descent.found))
             wanted = await in_thread(lambda _: sync_descending.question(state, region, descent, judged))
             if not wanted.suspects:
                 return found
@@ -106,13 +107,18 @@ class Descending:
         return await self._mending(region, found, silent) if silent.doubts.rows else found
 
     async def _mending(self, region: RegionId, found: Differing, silent: Silent) -> Differing:
-        """The home may be the one that is wrong. What is left here the comparison behind the sync finds, and names."""
+        """Preserve silently diverged files, as the primary may be wrong, and add them to the resync.
+
+        If they cannot be preserved they are left alone, and the comparison after the resync reports them.
+        """
         count = len(silent.doubts.rows)
         try:
             if at_stake := silent.overwritten | silent.removed:
                 await self.keep(region, at_stake)
         except DwError as failure:
-            _log.warning("%d inodes differ from region %d in silence, and stay so: %s", count, region, failure)
+            _log.warning(
+                "%d inodes have silently diverged from region %d and will not be repaired: %s", count, region, failure
+            )
             return attrs.evolve(found, numbers=found.numbers - silent.removed)
-        _log.warning("%d inodes differ from region %d in silence: the whole sync brings them", count, region)
+        _log.warning("%d inodes have silently diverged from region %d: the full resync will repair them", count, region)
         return attrs.evolve(found, doubts=silent.doubts)

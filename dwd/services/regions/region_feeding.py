@@ -1,10 +1,12 @@
-"""What other regions fetch here: the commands that were taken, and the bytes that those name.
+"""Replication feed server: serves this region's outbox and the file data that it references.
 
-Rules: nothing is given that a power cut could take back. Any node answers, from a state that misses nothing. A
-segment that has died since its command is kept for this; if it had to go all the same, its files give what is certainly
-the same, and the rest is said to be lacking (ADR 31). While changes wait for other regions, those may have
-several questions wait here, and small segments go with their commands (ADR 26). While much is left to give they may ask
-ahead, so that the link does not rest (ADR 28). Neither where the rate is limited.
+Only durable entries are served. Any node can serve them, after a linearizable read barrier. A segment that has become
+garbage is retained until its command has been shipped. If it had to be deleted anyway, the ranges that are known to be
+unchanged are read from the files, and the rest is reported as missing (ADR 31).
+
+While writes wait for remote regions, those regions may keep several long-poll requests pending, and small segments are
+sent inline with their commands (ADR 26). During a backlog, regions may pipeline requests to keep the link busy (ADR
+28). Both are disabled on a rate-limited link.
 """
 
 import logging
@@ -65,29 +67,30 @@ from dwd.wire.region_messages import (
 )
 
 _log = logging.getLogger("dwd")
-_COUNTED_MAX: Final = 2048  # rows that are looked at to say how much is lacking; more are estimated
-_SAMPLED_MAX: Final = 256  # likewise, for each answer
-_COUNTED_BYTES_MAX: Final = 4 * MIB  # of those rows
-_ALONG_BYTES_MAX: Final = 1 * MIB  # of one answer; the rest is fetched
-_ALONG_S_MAX: Final = 1.0  # for our disks to give them; likewise
+_COUNTED_MAX: Final = 2048  # rows scanned to measure a backlog; the rest is extrapolated
+_SAMPLED_MAX: Final = 256  # likewise, for each feed reply
+_COUNTED_BYTES_MAX: Final = 4 * MIB  # total size of those rows
+_ALONG_BYTES_MAX: Final = 1 * MIB  # inline segment data per reply; the rest is fetched separately
+_ALONG_S_MAX: Final = 1.0  # time limit for reading that data from disk
 _PUT_BACK: Final = (
-    "it has less of its own log than this region has of it: was it put back from an older copy? To keep what is here: "
-    "`dwd region promote` here, `dwd region remove --force` it, and let it join with an empty volume"
+    "its log is shorter than what this region has already received from it: was it restored from an older copy? "
+    "To keep this region's data, run `dwd region promote` here, remove that region with `dwd region remove "
+    "--force`, and rejoin it with an empty volume"
 )
-_FRESH_S_MAX: Final = 4.0  # fail: while who asks still waits, so that it tries another node
+_FRESH_S_MAX: Final = 4.0  # fail before the requester times out, so that it can try another node
 
 
 @attrs.frozen
 class Lacking:
-    """What a region has not got yet."""
+    """The part of the outbox that a region has not received yet."""
 
     commands: int
-    bytes: int  # of the data that they name, and of themselves
-    since_ns: int  # since 1970: the time of the oldest; 0: nothing is lacking
+    bytes: int  # inline and segment data of those commands
+    since_ns: int  # Unix time of the oldest command; 0 if there is none
 
 
 def lacking(state: State, after: LogIndex, rows_max: int = _COUNTED_MAX) -> Lacking:
-    """What stands in the outbox behind an index. The rest beyond so many rows is as much as there may be of such."""
+    """Measure the outbox after an index. Beyond `rows_max` rows, the result is an extrapolated estimate."""
     rows = list(outbox.shipped(state, after, rows_max, _COUNTED_BYTES_MAX))
     if not rows:
         return Lacking(0, 0, 0)
@@ -104,23 +107,23 @@ def _size(row: OutboxRecord) -> int:
 
 
 def _counts_words(realm: RealmRecord) -> bool:
-    """Whether its changes are acknowledged by what others say, and are void there if it has another home."""
+    """Return whether the realm's changes need remote acknowledgments and are void under another primary."""
     return realm.level >= GeoLevel.QUORUM and not realm.merges
 
 
 @attrs.define(eq=False)
 class _Stream:
-    """Questions of one region that are answered one behind the other."""
+    """A sequence of one region's feed requests, in which each reply continues from the previous one."""
 
     number: int
-    upto: LogIndex = attrs.field(default=LogIndex(0))  # what it was given
-    is_over: bool = False  # another has begun: its questions are not to keep their places
+    upto: LogIndex = attrs.field(default=LogIndex(0))  # last index sent
+    is_over: bool = False  # superseded by a newer stream: its pending requests must return
     turn: trio.Lock = attrs.field(factory=trio.Lock)
-    answered: trio.Event | None = None  # the latest answer that was begun is ready, or has failed
+    answered: trio.Event | None = None  # set when the latest reply is ready or has failed
 
 
 class Feeding:
-    """On every node."""
+    """The replication feed server, which runs on every node."""
 
     def __init__(
         self,
@@ -131,44 +134,48 @@ class Feeding:
         applied: Callable[[], LogIndex],
         words: HeldWords,
     ) -> None:
-        """`rate`: bytes a second that may go to a region now; 0: no bound. `applied`: how far the state has our log."""
+        """Initialize the server.
+
+        `rate` returns a region's current limit in bytes per second (0: unlimited). `applied` returns the applied index
+        of the local log.
+        """
         self._applied = applied
         self._words = words
         self._rate = rate
-        self._streams: dict[RegionId, _Stream] = {}  # the latest of each
+        self._streams: dict[RegionId, _Stream] = {}  # each region's latest stream
         self._metadata = metadata
         self._segments = segments
         self._reader = reader
         self._fresh = FreshBytes()
-        self._quickest = NO_REGION  # of those with data, the one that was the first to have something, the last time
+        self._quickest = NO_REGION  # the data region that most recently acknowledged first
         self._news = trio.Event()
 
     def applied(self, _: Command, __: Outcome) -> None:
-        """There may be more to give: whoever waits looks, once for all that one turn brought."""
+        """Wake the pending feed requests. They run once for all commands applied in the same turn."""
         self._news.set()
 
     def is_awaited(self, operations: Iterable[Operation]) -> bool:
-        """Whether a question waits that is to be answered with one of these, as soon as that is durable."""
+        """Return whether a pending feed request will carry one of these operations as soon as it is durable."""
         return self._is_asked() and any(isinstance(one, Shippable) for one in operations)
 
     def written(self, segment: SegmentId, payload: Buffer) -> None:
-        """A segment is on our bricks, and may be about to go along with its command."""
+        """Cache a newly stored segment if it may be sent inline with its command."""
         if len(payload) <= _ALONG_BYTES_MAX and self._is_asked():
             self._fresh.note(segment, payload)
 
     def _is_asked(self) -> bool:
-        """Whether a question waits here, and a user may wait for what it is answered."""
+        """Return whether a feed request is pending and a writer may be waiting for its acknowledgment."""
         return any(one.turn.locked() for one in self._streams.values()) and self._are_awaited()
 
     async def feed(self, region: RegionId, request: AskFeed) -> Feed:
-        """What follows; if that is nothing, wait for it.
+        """Return the next outbox entries, waiting for some if there are none.
 
         Raises:
-            Unreachable: this node does not know what is new.
-            RegionRefused: who asks has more of our log than we have.
+            Unreachable: this node cannot confirm that its state is current.
+            RegionRefused: the requester has more of this region's log than this region does.
         """
         if not 0 <= request.wait <= FEED_WAIT_S_MAX:
-            raise BadRequest(f"a region waits for {FEED_WAIT_S_MAX:.0f} s at most, not {request.wait}")
+            raise BadRequest(f"a region may wait for at most {FEED_WAIT_S_MAX:.0f} s, not {request.wait}")
         stream = self._stream(region, request.stream)
         await self._refresh()
         if request.origin:
@@ -179,7 +186,7 @@ class Feeding:
             async with stream.turn:
                 await self._until_more(stream, request.after)
                 if self._quicker(region) is not None:
-                    await trio.lowlevel.checkpoint()  # that one was woken with us, and begins its answer meanwhile
+                    await trio.lowlevel.checkpoint()  # let the fastest region's request start its reply first
         stream.answered = answered = trio.Event()
         try:
             feed = await self._answer(region, stream, request)
@@ -191,32 +198,34 @@ class Feeding:
         return feed
 
     async def _answer(self, region: RegionId, stream: _Stream, request: AskFeed) -> Feed:
-        """What follows now, once a power cut cannot take it back."""
+        """Build a reply from the next entries, and return it once they are durable."""
         state, after = self._metadata.state, max(request.after, stream.upto)
         if not outbox.reaches_back(state, after):
             return Feed((), state.volume.outbox_after, 0, 0, torn=True)
         entries = tuple(self._entries(after))
         upto = stream.upto = entries[-1].index if entries else max(after, self._reached)
         rest, awaited = lacking(state, upto, _SAMPLED_MAX), self._are_awaited()
-        is_free = request.stream and request.wait and not (request.rate or self._rate(region))  # no wait: it has failed
+        # wait is 0 after a failure
+        is_free = request.stream and request.wait and not (request.rate or self._rate(region))
         hurries = is_free and awaited and not rest.commands
         window = ASKS_MAX if hurries else ASKS_BEHIND if is_free and rest.commands else 1
         along = await self._along(region, entries) if hurries else ()
-        if not self._metadata.is_durable:  # else all other tasks would have their turn before it leaves
+        if not self._metadata.is_durable:  # an unneeded barrier would delay the reply by a loop turn
             await self._metadata.barrier()
         feed = Feed(entries, upto, rest.commands, rest.bytes, awaited=awaited, everywhere=self._everywhere())
         return replace(feed, after=after, window=window, along=along)
 
     def _everywhere(self) -> LogIndex:
-        """What all others with data have, as outbox.common() says it once their words are logged."""
+        """Return the index that all other data regions have: `outbox.common()` with deferred acknowledgments."""
         state = self._metadata.state
         others = (one for one in region_rows.regions(state) if one.has_data and one.id != state.volume.region)
         return min(map(self._words.reach, others), default=state.index)
 
     def _quicker(self, region: RegionId) -> _Stream | None:
-        """Whose answer is to leave before this region's: they share our link, and the quickest makes a quorum.
+        """Return the stream whose reply should be sent before this region's, if any.
 
-        Nobody's at level Strong, where the slowest is waited for.
+        Regions share the local uplink, and the fastest one completes a quorum. There is no priority at level Strong,
+        where writes wait for the slowest region.
         """
         realms = region_rows.realms(self._metadata.state).values()
         if region == self._quickest or any(one.level is GeoLevel.STRONG for one in realms):
@@ -224,7 +233,7 @@ class Feeding:
         return self._streams.get(self._quickest)
 
     def _stream(self, region: RegionId, number: int) -> _Stream:
-        """A question of none has one of its own."""
+        """Return the stream with this number, superseding an older one. Number 0 gets a one-off stream."""
         if not number:
             return _Stream(number)
         known = self._streams.setdefault(region, _Stream(number))
@@ -234,7 +243,7 @@ class Feeding:
         return self._streams[region]
 
     async def _until_more(self, stream: _Stream, asked: LogIndex) -> None:
-        """Or until what would follow was dropped."""
+        """Wait until there are new entries, the next entries have been dropped, or the stream is superseded."""
         while not stream.is_over:
             after = max(asked, stream.upto)
             if self._has_more(after) or not outbox.reaches_back(self._metadata.state, after):
@@ -244,11 +253,11 @@ class Feeding:
             await self._news.wait()
 
     async def _along(self, region: RegionId, entries: Iterable[Shipped]) -> tuple[tuple[LogIndex, bytes], ...]:
-        """The bytes of the first segments that these name, as far as they are few and at hand."""
+        """Return the data of the first segments that the entries reference, within the size and time limits."""
         record = region_rows.find_region(self._metadata.state, region)
         left = 0 if record is None or record.witness else _ALONG_BYTES_MAX
         found: list[tuple[LogIndex, bytes]] = []
-        with trio.move_on_after(_ALONG_S_MAX), suppress(DwError):  # whoever fetches them is told why
+        with trio.move_on_after(_ALONG_S_MAX), suppress(DwError):  # a separate fetch reports the error
             for entry in entries:
                 left, data = left - bytes_of(entry), entry.operation
                 if left >= 0 and isinstance(data, StoreData) and data.segment is not None:
@@ -260,10 +269,10 @@ class Feeding:
         with trio.move_on_after(_FRESH_S_MAX):
             await self._metadata.refresh()
             return
-        raise Unreachable("the node that was asked hears nothing of its leader")
+        raise Unreachable("the contacted node cannot reach its leader")
 
     def _witnessed(self, request: AskFeed) -> Feed:
-        """What this region, a witness, keeps of another one; nothing, if it keeps nothing or begins later."""
+        """Return the entries that this witness holds for the origin region, or none if it lacks that range."""
         origin = region_rows.find_region(self._metadata.state, request.origin)
         entries: tuple[Shipped, ...] = ()
         if origin is not None and region_rows.is_witness(self._metadata.state):
@@ -271,7 +280,7 @@ class Feeding:
         return Feed(entries, entries[-1].index if entries else request.after, 0, 0)
 
     def _are_awaited(self) -> bool:
-        """Whether a change of ours may be one that is answered when others have it."""
+        """Return whether this region writes to any realm whose changes wait for remote acknowledgments."""
         state = self._metadata.state
         mine = (one for one in region_rows.realms(state).values() if is_changed_here(state, one))
         return any(one.level >= GeoLevel.QUORUM for one in mine)
@@ -281,10 +290,10 @@ class Feeding:
 
     @property
     def _reached(self) -> LogIndex:
-        """What the foremost region has.
+        """The highest index acknowledged by any region.
 
-        Those that have the same commands are to be at the same index: else, of two that lose us, one would wait for
-        what the other seems to have had.
+        Regions with the same commands must be at the same index. Otherwise, if this region is lost, one would wait for
+        changes that the other only appears to have.
         """
         return max((one.acked for one in region_rows.regions(self._metadata.state)), default=LogIndex(0))
 
@@ -293,17 +302,18 @@ class Feeding:
             yield Shipped(index, row.time, row.operation, row.seen, row.meant, row.passable)
 
     async def acked(self, region: RegionId, request: TellAcked) -> None:
-        """What all regions have need not be kept.
+        """Record a region's acknowledgment, so that entries held by all regions can be dropped.
 
-        Who knows of a home in our place has passed our changes of that realm over. That is logged before its word, by
-        which they would be acknowledged. Raises Overloaded: it cannot be, so the word is not taken; or not all of it.
+        A region that knows of a new primary has skipped this region's changes to that realm. That fact is logged first,
+        because the acknowledgment would otherwise complete those writes. Raises Overloaded if it cannot be logged, in
+        which case the acknowledgment is rejected, or if the acknowledgment is only partly accepted.
         """
         state = self._metadata.state
         for news in self._other_homes(request):
             if all_nodes_are(state, WITH_LEASES):
                 await self._metadata.perform(news)
-        if self._other_homes(request) and not merging.copied_from(state):  # a whole sync waits for such words
-            raise Overloaded("another region has taken its place as a home, and it has not heard of that yet")
+        if self._other_homes(request) and not merging.copied_from(state):  # a full resync needs these acknowledgments
+            raise Overloaded("it has been replaced as primary by another region, but has not learned of that yet")
         record = region_rows.find_region(state, region)
         if record is None or request.index <= record.acked:
             return
@@ -315,10 +325,12 @@ class Feeding:
         if index > record.acked and (not self._are_awaited() or await self._words.hold(region, index)):
             await self._metadata.perform(Acked(region, index))
         if index < request.index:
-            raise Overloaded("the word of a witness of that version counts when the regions with data are as far")
+            raise Overloaded(
+                "acknowledgments from a witness of that version count only once the data regions have caught up"
+            )
 
     def _other_homes(self, request: TellAcked) -> list[GiveWay]:
-        """What it says of realms that we take for ours."""
+        """Return the primary changes that an acknowledgment reports for realms that this region still claims."""
         state = self._metadata.state
         me, realms = state.volume.region, region_rows.realms(state).values()
         mine = {one.id: one.epoch for one in realms if one.home == me == latest(one)[1] and _counts_words(one)}
@@ -326,21 +338,24 @@ class Feeding:
         return [one for one in told if one.home != me and (one.epoch, one.home) > (mine[one.realm], me)]
 
     async def segment(self, request: FetchSegment) -> tuple[SegmentBytes, Buffer]:
-        """The bytes that a command names. Raises NothingToDo: it is not kept here any more; SegmentLost."""
+        """Return a command's file data. Raises NothingToDo if it has left the outbox, or SegmentLost."""
         row = outbox.find(self._metadata.state, request.index)
         if row is None or not isinstance(operation := row.operation, StoreData):
             raise NothingToDo(f"command {request.index} is not in the outbox")
         payload = await self._bytes(operation)
         if payload is not None:
             return SegmentBytes(xxhash.xxh3_64_intdigest(payload)), payload
-        _log.warning("the segment of command %d is gone, and a region gets what is left of it in files", request.index)
+        _log.warning(
+            "the segment of command %d no longer exists; sending the data that remains in its files instead",
+            request.index,
+        )
         length = 0 if operation.segment is None else operation.segment.length
         return await self._of_files(
             FetchFiles(operation.files, length, moment=request.index if request.exact else None), {}
         )
 
     async def _bytes(self, operation: StoreData) -> Buffer | None:
-        """None: its segment is gone for good."""
+        """Read the operation's segment, or return None if it is permanently gone."""
         segment = operation.segment
         if segment is None:
             return b""
@@ -355,26 +370,30 @@ class Feeding:
         return None
 
     def _may_come_back(self, dead: Segment) -> bool:
-        """Whether a brick of it is only away. Nobody heals a dead segment: else the feed would wait for ever."""
+        """Return whether a dead segment has a brick that is only offline, and so may become readable again.
+
+        Dead segments are not healed, so waiting in any other case would stall the feed forever.
+        """
         away = (self._metadata.state.find_brick(one) for one in dead.bricks if one not in self._segments.bricks)
         return any(one is not None and one.standing is not Standing.REMOVED for one in away)
 
     async def files(
         self, request: FetchFiles, in_snapshot: Callable[[FetchFiles], Awaitable[Laid]] | None = None
     ) -> tuple[SegmentBytes, Buffer]:
-        """Ranges of files as they were at a moment. Raises BadRequest, SegmentLost, Unreachable.
+        """Return file ranges as of a point in time. Raises BadRequest, SegmentLost or Unreachable.
 
-        `in_snapshot`: where they lay then, as far as that is known; it holds whatever has become of their files.
+        `in_snapshot` returns the extents that the ranges had then, where known. Those are valid regardless of later
+        changes to the files.
         """
         places = [(at, count) for file in request.files for _, count, at in file.ranges]
         needed = max(max(map(sum, places), default=0), sum(count for _, count in places))
         if any(min(place) < 0 for place in places) or not needed <= request.length <= SEGMENT_BYTES_MAX:
-            raise BadRequest(f"{request.length} bytes do not hold what is asked for")
-        await self._metadata.refresh()  # the sync may have begun at another node, which was further
+            raise BadRequest(f"the requested ranges do not fit in {request.length} bytes")
+        await self._metadata.refresh()  # the resync may have started on a node that was further ahead
         return await self._of_files(request, {} if in_snapshot is None else await in_snapshot(request))
 
     async def _of_files(self, request: FetchFiles, laid: Laid) -> tuple[SegmentBytes, Buffer]:
-        """An older region names no moment, and takes nothing for lacking: it gets what stands there now, or zeros."""
+        """Assemble the requested ranges. An older region sends no `moment` and gets current data or zeros."""
         image, given, lost = bytearray(request.length), [], []
         for file in request.files:
             for offset, count, at in file.ranges:
@@ -389,7 +408,7 @@ class Feeding:
         return SegmentBytes(xxhash.xxh3_64_intdigest(image), lacking, is_lost), image
 
     async def _read_extents(self, extents: Iterable[tuple[int, Extent]]) -> list[tuple[int, Buffer]]:
-        """With their offsets; none, if a segment of them could not be kept."""
+        """Read the extents and return them with their offsets, or nothing if one of their segments is gone."""
         state = self._metadata.state
         found: list[tuple[int, Buffer]] = []
         for offset, extent in extents:
@@ -408,7 +427,7 @@ class Feeding:
         return found
 
     async def _read(self, number: InodeNumber, span: missing.Span, request: FetchFiles) -> list[tuple[int, Buffer]]:
-        """What can be given of a range, with its offsets. A file may change while it is read: so it is asked twice."""
+        """Read the available parts of a range, with offsets. Each is rechecked, as the file may change meanwhile."""
         found: list[tuple[int, Buffer]] = []
         for part in self._to_give(number, span, request):
             with suppress(NamespaceRefusal):  # the file is gone

@@ -1,8 +1,8 @@
-"""A change in a region that is not the home: sent there, and answered when it has come back.
+"""Write forwarding to a realm's primary region. A change is acknowledged once it has replicated back.
 
-Rules: the mount's session and the number of its request go along, and the home keeps what the request came to: so a
-change happens once, however often it is sent. Changes of one mount are sent in order. When one is answered it is in our
-own state: whoever asked for it reads what he wrote.
+The mount's session and request number are forwarded too, and the primary stores the outcome, so a change is applied
+once however often it is sent. Each mount's changes are sent in order. An acknowledged change is already in the local
+state, which gives read-your-writes consistency.
 """
 
 import errno
@@ -50,13 +50,13 @@ from dwd.wire.region_messages import ChangedThere, ChangeThere, StoreThere
 
 _ANSWER_S_MAX: Final = 30.0
 _COMES_S_MAX: Final = 30.0
-_AGAIN_S: Final = 0.2  # before another home is looked for
+_AGAIN_S: Final = 0.2  # delay before looking for a new primary
 _FROM_ELSEWHERE: Final = frozenset({Replicate, Transfer})
 _OfHere = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
 
 
 class Forwarding:
-    """On every node, for its mounts."""
+    """The client side of write forwarding, which each node runs for its mounts."""
 
     def __init__(self, metadata: Metadata, calls: RegionCalls) -> None:
         self._metadata = metadata
@@ -65,7 +65,7 @@ class Forwarding:
         self._came = trio.Event()
 
     def applied(self, command: Command, _: Outcome) -> None:
-        """Something may have come from another region, or a mount is gone."""
+        """Wake waiters when changes arrive from another region, and clean up after closed sessions."""
         operation = command.operation
         if type(operation) is CloseSession:
             self._turns.pop(operation.session, None)
@@ -74,26 +74,26 @@ class Forwarding:
             came.set()
 
     def is_sent(self, operation: Shippable | _OfHere) -> bool:
-        """Whether a change is to be sent to its home, and not to our own log."""
+        """Return whether a change must be forwarded to its primary region instead of logged locally."""
         if not self._metadata.state.volume.region or isinstance(operation, _OfHere):
-            return False  # numbers and leases are of this region, and a whiteout is refused in all of them
+            return False  # inode numbers and leases are local, and whiteouts are refused in every region
         realm = may_change(self._metadata.state, operation)
         return realm is not None and realm.forwards and realm.home != self._metadata.state.volume.region
 
     async def change(self, session: SessionId, request: Mutate) -> Outcome:
-        """Have the home do it. Raises Unreachable, or the home's Fault: asked again, it still happens once."""
+        """Forward a change to the primary. Raises Unreachable or the primary's Fault; retrying is safe."""
         if isinstance(request.operation, _OfHere):
-            raise BadRequest("a region gives numbers and leases to its own mounts only")
+            raise BadRequest("a region grants inode numbers and leases only to its own mounts")
         there = ChangeThere(session, request.request, request.answered, request.operation)
         return await self._send(session, request.operation, there)
 
     async def store(self, session: SessionId, request: Store, data: bytes) -> Outcome:
-        """The same for bytes."""
+        """Forward a data write to the primary, with the same guarantees as `change()`."""
         there = StoreThere(session, request.request, request.answered, request.files, data)
         return await self._send(session, StoreData(None, request.files), there)
 
     async def declined(self, operation: Shippable | _OfHere) -> Refused:
-        """What a mount is told of a change that has come to EROFS in our own log; see when_open()."""
+        """Return the reply for a change that the local log refused with EROFS. See `when_open()`."""
         if isinstance(operation, _OfHere):
             return NOT_AT_HOME
         return await when_open(self._metadata.state, operation, may_forward=True)
@@ -103,16 +103,16 @@ class Forwarding:
             while True:
                 realm = may_change(self._metadata.state, operation)
                 if realm is None:
-                    return ASK_ANEW  # it is taken here by now
+                    return ASK_ANEW  # this region accepts the change by now
                 with DELAYS.during("region", self._name_of(realm.home)):
                     async with self._turns.setdefault(session, trio.Lock()):
                         reply, _ = await self._calls.ask(realm.home, request, _ANSWER_S_MAX)
                     if not isinstance(reply, ChangedThere):
-                        raise BadRequest(f"region {realm.home} answers {type(reply).__name__}")
+                        raise BadRequest(f"unexpected reply {type(reply).__name__} from region {realm.home}")
                     if reply.outcome != NOT_AT_HOME:
                         await self._until_here(realm.home, reply.upto)
                         return self._as_here(operation, reply.outcome)
-                await trio.sleep(_AGAIN_S)  # it is not the home any more; we hear soon who is
+                await trio.sleep(_AGAIN_S)  # no longer the primary; the new one will be known soon
         return NOT_AT_HOME
 
     def _name_of(self, region: RegionId) -> str:
@@ -126,23 +126,27 @@ class Forwarding:
                 if record is not None and not record.torn and record.applied >= upto:
                     return
                 await came.wait()
-        raise Unreachable(f"region {home} has made the change, and it has not come back in {_COMES_S_MAX:.0f} s")
+        raise Unreachable(
+            f"region {home} applied the change, but it was not replicated back within {_COMES_S_MAX:.0f} s"
+        )
 
     def _as_here(self, operation: Shippable, outcome: Outcome) -> Outcome:
-        """With the inodes as our own state has them. Raises Unreachable: what was to have a name is not here."""
+        """Return the outcome with the local inodes. Raises Unreachable if a newly linked inode is missing."""
         if isinstance(outcome, Refused):
             return outcome
-        if isinstance(operation, StoreData):  # the mount takes those for gone that are not named
+        if isinstance(operation, StoreData):  # the mount treats omitted inodes as deleted
             outcome = replace(outcome, inodes=tuple(filterfalse(self._was_passed_by, outcome.inodes)))
         elif isinstance(operation, SetAttributes) and any(map(self._was_passed_by, outcome.inodes)):
             return Refused(errno.ESTALE)
         found = [self._metadata.state.find_inode(inode.number) for inode in outcome.inodes]
-        if isinstance(operation, MakeNode | Link) and None in found:  # else its directory would be taken for it
-            raise Unreachable("it was made, and is gone: somebody removed it, or another region has become its home")
+        if isinstance(operation, MakeNode | Link) and None in found:  # the mount would mistake the parent for it
+            raise Unreachable(
+                "the file was created but no longer exists: it was removed, or the primary region changed"
+            )
         return Done(tuple(inode for inode in found if inode is not None), (), outcome.value)
 
     def _was_passed_by(self, there: Inode) -> bool:
-        """Whether that change of a file without a name lay before a whole sync, which brings nothing of such files."""
+        """Return whether a change to an unlinked file predates a full resync, which omits such files."""
         state = self._metadata.state
         realm = None if there.links else region_rows.realms(state).get(there.realm)
         home = None if realm is None else region_rows.find_region(state, realm.home)
@@ -151,16 +155,16 @@ class Forwarding:
 
 @attrs.frozen
 class ChangesOfOthers:
-    """At the home, on every node."""
+    """The server side of write forwarding, which runs on every node of the primary region."""
 
     metadata: Metadata
     writer: FileWriter
     sessions: SessionsOfOthers
     levels: Levels
-    recall: Callable[[], Awaitable[None]]  # a mount that caches as if it were alone
+    recall: Callable[[], Awaitable[None]]  # recalls a mount's exclusive lease on the volume
 
     async def change(self, region: RegionId, request: ChangeThere) -> ChangedThere:
-        """One that a mount of another region asked for."""
+        """Apply a change forwarded from another region's mount."""
         await self.sessions.open(region, request.session)
         await self.recall()
         asked = Asked(request.operation, request.session, request.request, request.answered)
@@ -168,7 +172,7 @@ class ChangesOfOthers:
         return await self._answer(request.operation, as_told(self.metadata.state, request.operation, outcome))
 
     async def store(self, region: RegionId, request: StoreThere) -> ChangedThere:
-        """Bytes of one."""
+        """Apply a data write forwarded from another region's mount."""
         await self.sessions.open(region, request.session)
         await self.recall()
         store = Store(request.request, request.answered, request.files, durable=False)
@@ -181,7 +185,7 @@ class ChangesOfOthers:
         return await self._answer(StoreData(None, request.files), outcome)
 
     async def _told(self, submit: Callable[[Callable[[Outcome], None]], None]) -> Outcome:
-        """Submit something, and wait for its outcome."""
+        """Submit an operation and wait for its outcome."""
         answered = trio.Event()
         outcomes: list[Outcome] = []
 
@@ -195,7 +199,7 @@ class ChangesOfOthers:
         return outcomes[0]
 
     async def _answer(self, operation: Shippable | _OfHere, outcome: Outcome) -> ChangedThere:
-        """Where it must be, and known to lie before the last row of the outbox."""
+        """Wait until the change is durable at its level, and reply with an outbox index that includes it."""
         if outcome == NOT_AT_HOME and not isinstance(operation, _OfHere):
             outcome = await when_open(self.metadata.state, operation, may_forward=False)
         if self.levels.is_far(outcome):

@@ -1,7 +1,7 @@
-"""How far the regions are from each other, as the node that leads sees it: for `dwd region ls`, health and figures.
+"""Replication lag as seen by the leader, for `dwd region ls`, health checks and metrics.
 
-Two ways lead to each other region: what it lacks of ours stands in our outbox; what we lack of its, it has said. The
-longer of both is what is told.
+Lag is measured in both directions: outbound from the local outbox, and inbound from what the remote region reports. The
+larger of the two is shown.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -27,65 +27,73 @@ from dwd.wire import health
 from dwd.wire.health import Symptom
 from dwd.wire.reports_regions import RegionListReport, RegionRow, RegionState
 
-_AWAY_S: Final = 15.0  # before it is a finding
-_HELD_S: Final = 5.0  # before it is said that its changes wait for those of another
-_INCOMPLETE_MAX: Final = 256  # files that are counted for a finding
-_PATHS_TOLD: Final = 3  # in a finding
+_AWAY_S: Final = 15.0  # before an offline region becomes a finding
+_HELD_S: Final = 5.0  # before reporting that a region's changes are blocked by another region's
+_INCOMPLETE_MAX: Final = 256  # files counted for a finding
+_PATHS_TOLD: Final = 3  # paths listed in a finding
 _REMOVED: Final = (
-    "this region seems to have been removed, and what is written here stays here. If `dwd region ls` in another region "
-    "does not list it: `dwd region promote` here, then `dwd region remove --force` each of the others"
+    "this region appears to have been removed, so its writes are not replicated. If `dwd region ls` in another "
+    "region does not list it, run `dwd region promote` here, then `dwd region remove --force` for each of the "
+    "other regions"
 )
 
 
 @attrs.define(eq=False)
 class RegionLag:
-    """On every node; only the leader knows what it lacks itself."""
+    """Lag reporting on each node. Only the leader knows the inbound lag."""
 
     regions: Regions
     replicating: Replicating
     clock: WallClock
     leads: Callable[[], bool]
-    kept: Callable[[], Sequence[str]]  # folders with what was never shipped
+    kept: Callable[[], Sequence[str]]  # directories of unreplicated changes
     probes: Mapping[RegionId, Probes]
     target: LagTarget
-    _unsynced: dict[RegionId, float] = attrs.field(factory=dict, init=False)  # since when, by trio's clock
+    # start of each pending resync, in trio time
+    _unsynced: dict[RegionId, float] = attrs.field(factory=dict, init=False)
 
     def report(self, name: str = "") -> RegionListReport:
-        """All regions, or one. Raises UnknownRegion."""
+        """Report on all regions, or on the named one. Raises UnknownRegion."""
         only = self.regions.find(name).id if name else None
         rows = tuple(row for row in self.rows() if only in {None, row.id})
         return RegionListReport(regions=rows, unshipped=tuple(self.kept()))
 
     def shown(self) -> Sequence[RegionRow]:
-        """For figures and pages: all regions, this one first; none where the group is not led, which knows little."""
+        """Return all regions for metrics and dashboards, this one first. Empty except on the leader."""
         if not (self.regions.me and self.leads()):
             return ()
         return sorted(self.rows(), key=lambda row: (not row.here, row.id))
 
     def symptoms(self) -> Iterator[Symptom]:
-        """What is wrong with other regions, or on the way to them."""
+        """Yield health symptoms for remote regions and the links to them."""
         if self.regions.me and (kept := len(self.kept())):
-            text = f"{kept} folders in `unshipped` of this node's data folder have files that their home does not have"
+            text = (
+                f"{kept} directories under `unshipped` in this node's data directory hold files that their primary "
+                "region does not have"
+            )
             yield Symptom(health.REGION_UNSHIPPED, "this node", text)
         yield from self._incomplete()
         for row in self.shown():
             if row.differing:
-                text = f"{row.differing} files and directories whose home is region {row.name} are not here as there"
+                text = f"{row.differing} files and directories differ from their primary region {row.name}"
                 first = ", ".join(row.differing_paths[:_PATHS_TOLD])
                 yield Symptom(
                     health.REGION_DIFFERS, f"region {row.name}", f"{text}, such as {first}{self._unmended(row)}"
                 )
             if row.state == "away" and row.lag_seconds > _AWAY_S:
-                text = f"nothing has come from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
+                text = f"nothing has been received from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
                 code = health.REGION_REMOVED if self._has_removed_us(RegionId(row.id)) else health.REGION_AWAY
                 yield Symptom(code, f"region {row.name}", text)
             if row.state != "paused" and row.lag_commands and row.lag_seconds > self.target.seconds:
-                text = f"{row.lag_commands} changes have not crossed to or from region {row.name} yet"
+                text = f"{row.lag_commands} changes have not been replicated to or from region {row.name} yet"
                 times = f"the oldest for {row.lag_seconds:.0f} s; the target is {self.target.seconds:g} s"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}, {times}")
             elif row.lag_commands and (ahead_s := self._ahead_s()):
-                text = f"region {row.name} takes no change of this one, whose stamps are {ahead_s:.0f} s ahead"
-                advice = "a clock here was wrong; if that is too long to wait, this region has to join anew"
+                text = (
+                    f"region {row.name} rejects this region's changes because their timestamps are {ahead_s:.0f} s in "
+                    "the future"
+                )
+                advice = "a clock here was wrong; if that is too long to wait, rejoin this region"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}: {advice}")
 
     def _incomplete(self) -> Iterator[Symptom]:
@@ -93,11 +101,17 @@ class RegionLag:
         found = missing.files_after(state, InodeNumber(0), _INCOMPLETE_MAX)
         if files := [one for one in found if not missing.is_awaited(state, one[0])]:
             count = f"{len(files)} files{' or more' if len(files) == _INCOMPLETE_MAX else ''}"
-            text = f"{sum(size for _, size in files)} bytes of {count} have not come from another region: `dwd fsck`"
+            text = (
+                f"{sum(size for _, size in files)} bytes in {count} have not arrived from another region: run `dwd "
+                "fsck`"
+            )
             yield Symptom(health.BYTES_MISSING, "files", text, len(files))
 
     def _has_removed_us(self, region: RegionId) -> bool:
-        """As it seems: nobody tells one that was removed. While another answers, we may only not be known there yet."""
+        """Return whether this region appears to have been removed. A removed region is never notified.
+
+        As long as any other region responds, the rejecting region may simply not know this one yet.
+        """
         if not self.probes.get(region, Probes()).is_shut_out:
             return False
         every = region_rows.regions(self.regions.metadata.state)
@@ -105,7 +119,10 @@ class RegionLag:
         return all(one.problem for one in pulled if one is not None)
 
     def _ahead_s(self) -> float:
-        """Of our stamps, if others refuse them. Changes from the future have no age, so no lag tells of them."""
+        """Return how many seconds local timestamps are ahead, if other regions would reject them, else 0.
+
+        Changes from the future have no age, so the lag does not reveal them.
+        """
         state = self.regions.metadata.state
         ahead = state.volume.clock - self.clock.now_ns()
         return ahead / NS_PER_S if ahead > merging.AHEAD_NS_MAX and merging.has_merging(state) else 0.0
@@ -114,32 +131,35 @@ class RegionLag:
         last = self.replicating.progress[RegionId(row.id)].compared
         if last is None or not last.unmended:
             return ""
-        advice = f"save what is right here; then `dwd region sync {row.name}` overwrites and removes ours"
-        return f"; they are not sent again, for ours cannot be kept ({last.unmended}): {advice}"
+        advice = (
+            f"save the local files you need; `dwd region sync {row.name}` then overwrites or removes the local versions"
+        )
+        return f"; they are not resynced because the local versions cannot be preserved ({last.unmended}): {advice}"
 
     def check_removable(self, name: str) -> None:
-        """Raises UnknownRegion; RegionRefused: something of it is nowhere else, as far as is known here."""
+        """Raise RegionRefused if the region is a primary or may have unreplicated changes, or UnknownRegion."""
         region = self.regions.other(name)
         state, row = self.regions.metadata.state, self._other(region)
         if any(realm.root and realm.home == region.id for realm in region_rows.realms(state).values()):
             raise RegionRefused(
-                f"region {region.name} is the home of something: `dwd region promote` here takes it over"
+                f"region {region.name} is the primary of at least one realm: run `dwd region promote` here to "
+                "take over first"
             )
         if row.problem or row.lag_commands:
-            why = row.problem or f"{row.lag_commands} commands have not crossed yet"
+            why = row.problem or f"{row.lag_commands} commands have not been replicated yet"
             raise RegionRefused(
-                f"region {region.name} may have changes that are nowhere else: {why}; --force waives that"
+                f"region {region.name} may have changes that exist nowhere else: {why}; use --force to remove it anyway"
             )
 
     def rows(self) -> Iterator[RegionRow]:
-        """One for each that was not removed."""
+        """Yield a row for each region that has not been removed."""
         for region in region_rows.regions(self.regions.metadata.state):
             if region.is_present:
                 is_here = region.id == self.regions.me
                 yield self._own(region) if is_here else self._with_progress(self._with_sync(region))
 
     def _with_sync(self, region: RegionRecord) -> RegionRow:
-        """What a whole sync brings is in no outbox: it counts as a change, as old as we have known of it."""
+        """Return a region's row, counting a pending full resync as one change, aged from when it was first seen."""
         row, now = self._other(region), trio.current_time()
         is_behind = not outbox.reaches_back(self.regions.metadata.state, region.acked)
         if region.witness or not (is_behind or region.torn):
@@ -158,7 +178,9 @@ class RegionLag:
             "witness": region.witness,
         }
         names = ", ".join(one.name for one in realms.pledged_to(self.regions.metadata.state))
-        problem = names and f"active-active directories are read-only here until changes of region {names} have come"
+        problem = (
+            names and f"active-active directories are read-only here until the changes from region {names} have arrived"
+        )
         return RegionRow(**about, state="active", lag_seconds=0.0, lag_bytes=0, lag_commands=0, problem=problem)  # type: ignore[arg-type]
 
     def _other(self, region: RegionRecord) -> RegionRow:
@@ -169,7 +191,9 @@ class RegionLag:
         if problem and self._has_removed_us(region.id):
             problem = f"{problem}: {_REMOVED}"
         if not problem and (gone := ", ".join(one.name for one in cuts.stranded_at(state, region))):
-            problem = f"it has more of region {gone}, which was removed: `dwd region sync {region.name}` brings that"
+            problem = (
+                f"it has more changes from removed region {gone}: run `dwd region sync {region.name}` to fetch them"
+            )
         probes = self.probes.get(region.id, Probes())
         return RegionRow(
             id=region.id,
@@ -192,7 +216,11 @@ class RegionLag:
         )
 
     def _bytes_lacking_there(self, region: RegionRecord, in_outbox: int) -> int:
-        """What it says that a whole sync has left, and what came behind that; else how many fewer it has than we."""
+        """Estimate the bytes that a region lacks.
+
+        During a full resync, this is its reported remainder plus later changes. Without such a report, it is the
+        difference in used bytes.
+        """
         state, probes = self.regions.metadata.state, self.probes.get(region.id, Probes())
         if region.witness or outbox.reaches_back(state, region.acked):
             return in_outbox
@@ -219,7 +247,7 @@ class RegionLag:
         return replace(row, differing=len(last.verdict.differing), differing_paths=last.paths)
 
     def _lacking_here(self, region: RegionRecord) -> tuple[int, int, float, str]:
-        """Commands and bytes, for how many seconds, and why they do not come."""
+        """Return the inbound lag in commands, bytes and seconds, and the reason for any stall."""
         ours = self.replicating.progress.get(region.id)
         if ours is None:
             return 0, 0, 0.0, ""
@@ -232,7 +260,7 @@ class RegionLag:
         names = ", ".join(
             one.name for one in region_rows.regions(self.regions.metadata.state) if one.id in ours.awaited
         )
-        return commands, size, stale_s, f"its changes wait for those of region {names}, which it has and we lack"
+        return commands, size, stale_s, f"its changes depend on changes from region {names} that have not arrived here"
 
     def _state(self, region: RegionRecord, problem: str) -> RegionState:
         if region.standing is RegionStanding.PAUSED:

@@ -1,10 +1,12 @@
-"""Answer a change when as many regions have it, durably, as the level of its realm says.
+"""Write quorum: delays an acknowledgment until as many regions as the realm's level requires have it.
 
-Rules: it has happened here by then, and is on its way: who gives up waiting takes nothing back. A region that is paused
-or removed does not count; one that is away does, and is waited for in vain. Then whoever asked is told that it is not
-known, and may ask again: it happens once. A witness counts for commands; bytes count where they are. Where a realm
-fails over it is its voters that count, whatever became of them, and most of them must stand by this region. Where
-lag is bounded, a change of any level waits while one that is older than the bound is in no other region.
+By then the change is applied locally and is being replicated, so a caller that stops waiting does not undo it. Paused
+and removed regions are not counted. An offline region is counted, and the wait may time out. The caller is then told
+that the result is unknown and may retry; the change is still applied only once.
+
+Witnesses count for commands, but file data counts only in regions that store it. For a realm with automatic failover,
+its voters are counted regardless of their admin state, and a majority of them must have granted this region a lease. If
+lag is bounded, a change at any level waits while some change older than the limit exists in no other region.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -25,41 +27,42 @@ from dwd.namespace.outbox import OUTBOX
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.passing import holds_up, names_bytes
 from dwd.namespace.promising import has_given_way
-from dwd.namespace.realms import is_changed_here, is_leased, is_promised, is_taken_here
+from dwd.namespace.realms import is_changed_here, is_taken_here
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Acked, PutRegion
+from dwd.namespace.region_rows import is_leased, is_promised
 from dwd.namespace.state import State
 from dwd.ports import SteadyClock
 from dwd.services.regions.held_words import HeldWords
 from dwd.services.timing.delays import DELAYS
 
-WAIT_S_MAX: Final = 25.0  # less than a mount waits for an answer
-_REPLACED: Final = "another region has become its home: what was done here may not count"
+WAIT_S_MAX: Final = 25.0  # shorter than a mount's reply timeout
+_REPLACED: Final = "another region has become the primary: the change made here may be lost"
 _NO_ROW: Final = LogIndex(0)
-_LOOKED_AT_MAX: Final = 1000  # rows of the outbox, once: some ten milliseconds
+_LOOKED_AT_MAX: Final = 1000  # outbox rows scanned once, which takes some 10 ms
 
 
 @attrs.define(eq=False)
 class Levels:
-    """On every node, for its mounts."""
+    """The write quorum tracker, which each node runs for its mounts."""
 
     state: State
     clock: SteadyClock
     target: LagTarget = attrs.field(factory=LagTarget)
-    is_alone: Callable[[], bool] = lambda: True  # whether this node is its whole region
+    is_alone: Callable[[], bool] = lambda: True  # whether this is the region's only node
     words: HeldWords = attrs.field(init=False)
     _heard: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _with_bytes: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last that holds up others
-    _followed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last command that was looked at
-    _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # up to here some may not have been
-    _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # by those that were
+    _with_bytes: LogIndex = attrs.field(default=LogIndex(0), init=False)  # last write that blocks later ones
+    _followed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # last command seen by applied()
+    _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # commands up to here may be unseen
+    _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # last change seen per realm
     _leases: dict[RealmId, Lease] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.words = HeldWords(self.is_alone, self._look)
 
     def applied(self, command: Command, outcome: Outcome) -> None:
-        """A region may have said how far it is, or count no more."""
+        """Track an applied command, and wake waiters if it is an acknowledgment or a region update."""
         if self.state.volume.region:
             self._follow(outcome)
         operation = command.operation
@@ -69,12 +72,12 @@ class Levels:
             self._with_bytes = self.state.index
 
     def _holds_up(self) -> bool:
-        """Whether nothing behind the command in hand counts without its bytes."""
+        """Return whether later commands cannot be acknowledged until the current command's data is replicated."""
         row = outbox.find(self.state, self.state.index) if self.state.volume.region else None
         return row is not None and holds_up(row)
 
     def _follow(self, outcome: Outcome) -> None:
-        """Nobody is told what is replayed at a start, or comes by a snapshot."""
+        """Record the realms that a command changed, and detect gaps caused by log replay or a snapshot."""
         index = self.state.index
         if index != self._followed + 1:
             self._missed = LogIndex(index - 1)
@@ -84,7 +87,7 @@ class Levels:
             self._changed[inode.realm] = index
 
     def last_of(self, realm: RealmRecord) -> LogIndex:
-        """A row of our outbox behind which none changes a realm."""
+        """Return an outbox index after which no entry changes the realm."""
         last = outbox.last(self.state)
         if last > self._followed:
             return last
@@ -92,23 +95,23 @@ class Levels:
         return max(outbox.last(self.state, changed), self.state.volume.outbox_after)  # its row may have been dropped
 
     def stood_by(self, realm: RealmId, region: RegionId, epoch: int, asked: int) -> None:
-        """Another region has given its word, and was asked for it then."""
+        """Record a lease grant from `region` in reply to a request sent at time `asked`."""
         self._leases.setdefault(realm, Lease()).given(region, epoch, asked)
         self._look()
 
     def _look(self) -> None:
-        """Whoever waits looks again."""
+        """Wake all waiters."""
         heard, self._heard = self._heard, trio.Event()
         heard.set()
 
     def is_far(self, outcome: Outcome) -> TypeGuard[Done]:
-        """Whether what was done must be in other regions before it is answered."""
+        """Return whether the outcome must wait for remote regions before it is acknowledged."""
         if not self.state.volume.region or isinstance(outcome, Refused):
             return False
         return bool(self._realms(outcome)) or self._lags()
 
     def is_eventual(self, files: Iterable[FileData]) -> bool:
-        """Whether the leader's disk is enough for these bytes: nothing here says that they will be refused, or wait."""
+        """Return whether these writes need only the leader's disk, and are not expected to be refused or wait."""
         if not self.state.volume.region:
             return False
         for file in files:
@@ -121,7 +124,7 @@ class Levels:
         return not self._lags()
 
     def _lags(self) -> bool:
-        """Whether more would be lost with this region than its bound allows."""
+        """Return whether losing this region now would lose more than the lag limit allows."""
         if not self.target.is_bound:
             return False
         copies = [one.acked for one in self._others() if one.standing is RegionStanding.ACTIVE and not one.witness]
@@ -133,18 +136,18 @@ class Levels:
             while self._lags():
                 await self._heard.wait()
             return
-        raise Unreachable(f"it is done here, and other regions lag by more than {self.target.seconds:g} s")
+        raise Unreachable(f"the change was applied here, but other regions lag by more than {self.target.seconds:g} s")
 
     def _realms(self, outcome: Done) -> list[RealmRecord]:
-        """Those of a change that want it in other regions: bytes of several files come together."""
+        """Return the change's realms that require remote copies. One write may cover files in several realms."""
         found = map(region_rows.realms(self.state).get, {inode.realm for inode in outcome.inodes})
         promised = (one for one in found if one is not None and is_promised(one))
         return [one for one in promised if is_changed_here(self.state, one) or not one.merges]
 
     async def reached(self, outcome: Done) -> None:
-        """Return when enough regions have what was done here.
+        """Wait until enough regions have the change.
 
-        Raises Unreachable: that is not known in time, or not any more.
+        Raises Unreachable if that is not confirmed in time, or can no longer be confirmed.
         """
         realms = self._realms(outcome)
         if not realms:
@@ -153,16 +156,16 @@ class Levels:
         index = max(inode.changed for inode in outcome.inodes)
         row = outbox.find(self.state, index)
         own = index if row is not None and names_bytes(row.operation) else _NO_ROW
-        if not all(is_changed_here(self.state, one) for one in realms):  # it is asked again, or was heard just now
+        if not all(is_changed_here(self.state, one) for one in realms):  # a retry, or the primary just changed
             raise Unreachable(_REPLACED)
         await self._kept(realms, outbox.last(self.state), own)
 
     async def kept(self, realm: RealmRecord, index: LogIndex) -> None:
-        """Return when our outbox up to a row is in as many regions as a realm wants. Raises Unreachable, likewise."""
+        """Wait until the outbox up to `index` is in as many regions as the realm requires. Raises Unreachable."""
         await self._kept((realm,), index, _NO_ROW)
 
     async def _kept(self, realms: Collection[RealmRecord], index: LogIndex, own: LogIndex) -> None:
-        """`own`: the row whose bytes are to be answered. Who votes for a later epoch may have passed them by."""
+        """Wait for the quorum. `own` is the row with the write's own data, which a later epoch may have skipped."""
         if index > self._followed:
             self._look_back()
         with_bytes = max(own, min(index, self._with_bytes))
@@ -172,26 +175,31 @@ class Levels:
                 if all(self.holds(one) and self._is_kept(one, index, with_bytes) for one in now if is_promised(one)):
                     return
                 await heard.wait()
-        raise Unreachable("it is done here, and not known to be in as many regions as `dwd geo level` says")
+        raise Unreachable(
+            "the change was applied here, but is not confirmed in as many regions as `dwd geo level` requires"
+        )
 
     def _still(self, before: RealmRecord, own: LogIndex) -> RealmRecord:
-        """A realm as it is now. Raises Unreachable: no word of others can make a change of then count."""
+        """Return the realm's current record. Raises Unreachable if the change can no longer be acknowledged."""
         now = region_rows.realms(self.state)[before.id]
         if not now.merges and self._is_replaced(before, now):
             raise Unreachable(_REPLACED)
         if own and not now.merges and now.epoch != before.epoch:
-            raise Unreachable("its home was chosen anew meanwhile: it is not known where these bytes are")
+            raise Unreachable(
+                "the primary region was re-elected in the meantime: it is unknown which regions have this data"
+            )
         return now
 
     def _is_replaced(self, before: RealmRecord, now: RealmRecord) -> bool:
-        """Whether another region has taken our place: others say that they have our changes, and pass them over."""
+        """Return whether this region was replaced as primary. Others then acknowledge its changes but skip them."""
         is_told = is_promised(now) and has_given_way(self.state, now)
         return is_told or (now.home, now.reached) != (before.home, before.reached)
 
     def _look_back(self) -> None:
-        """Find the last that holds up others among the rows that nobody told of; of too many, any may.
+        """Find the last blocking write among the outbox rows that `applied()` has not seen.
 
-        A region that has just taken over has none, and must not wait for bytes that the lost home would have to have.
+        If there are too many rows, the last one scanned is assumed to be blocking. A region that has just taken over
+        has no such rows, and must not wait for the lost primary to receive data.
         """
         start, end = keys.outbox(LogIndex(self._followed + 1)), keys.table(b"F")[1]
         for _ in range(_LOOKED_AT_MAX):
@@ -204,7 +212,7 @@ class Levels:
         self._with_bytes = LogIndex(keys.number_of(end))
 
     def _last(self) -> str:
-        """The name of the one that has the least of what happened here."""
+        """Return the name of the active region that lags the most."""
         active = [one for one in self._others() if one.standing is RegionStanding.ACTIVE]
         last = min(active, key=lambda one: one.acked, default=None)
         return "" if last is None else last.name
@@ -213,7 +221,7 @@ class Levels:
         return [one for one in region_rows.regions(self.state) if one.id != self.state.volume.region]
 
     def holds(self, realm: RealmRecord) -> bool:
-        """Whether this region, its home, may acknowledge what is changed in a realm."""
+        """Return whether this region, as the primary, may acknowledge changes to the realm."""
         if not is_leased(realm):
             return True
         lease, voters = self._leases.get(realm.id), realm.voters or realm.former_voters
@@ -233,6 +241,6 @@ class Levels:
         return self._have(active, index, with_bytes, strong=is_strong)
 
     def _have(self, others: Collection[RegionRecord], index: LogIndex, with_bytes: LogIndex, *, strong: bool) -> bool:
-        """Whether enough of these have a change."""
+        """Return whether enough of these regions have the change."""
         data, witnesses = ([self.words.reach(one) for one in others if one.witness is kind] for kind in (False, True))
         return is_kept(index, with_bytes, data, witnesses, strong=strong)

@@ -1,8 +1,8 @@
-"""Fetch bytes that are missing here after all, on the node that leads (ADR 31).
+"""Backfill of missing file data from remote regions, run on the leader (ADR 31).
 
-Rules: most go by themselves, with the later command that replaced them. The rest is asked for as of the moment that
-this region has; an extent that changed meanwhile keeps what it has. Each region with data is asked. What cannot be
-had is asked for ever more rarely, unless writes may be waiting for it.
+Most missing ranges disappear when the later command that overwrote them arrives. The rest are requested as of this
+region's replication position, and an extent that changes meanwhile keeps its new content. Every data region is asked.
+Unavailable data is retried with exponential backoff, unless writes may be waiting for it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,18 +27,18 @@ from dwd.wire.region_messages import FetchFiles
 
 _LOOK_S: Final = 1.0
 _REST_S_MAX: Final = 60.0
-_ROWS: Final = 256  # files, or extents of one, looked at in one turn of the loop
+_ROWS: Final = 256  # files, or extents of one file, scanned per event loop turn
 
 
 class RegionMender:
-    """What one other region may have."""
+    """The backfill task for one source region."""
 
     def __init__(self, way: Way) -> None:
         self._way = way
         self._state = way.metadata.state
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Fetch missing data periodically, until cancelled."""
         way, rest_s, due = self._way, _LOOK_S, 0.0
         while True:
             await next_beat(_LOOK_S)
@@ -47,12 +47,15 @@ class RegionMender:
             elif way.progress.problem or way.progress.lacking[0] > _ROWS:
                 continue  # the backlog goes first
             elif trio.current_time() >= due or await hold_up_word(self._state, way.region, way.progress.lost_there):
-                with suppress(DwError):  # health tells of the files as long as it takes
+                with suppress(DwError):  # health checks keep reporting the files
                     await self.mend()
                 rest_s, due = min(2 * rest_s, _REST_S_MAX), trio.current_time() + rest_s
 
     async def mend(self) -> set[InodeNumber]:
-        """Ask for all of them once; returns the files of which it has bytes that it cannot read. Raises DwError."""
+        """Request all missing data once, and return the files whose data the source has but cannot read.
+
+        Raises DwError.
+        """
         unreadable: set[InodeNumber] = set()
         after, lost_there = InodeNumber(0), self._way.progress.lost_there
         for number in [one for one in lost_there if not missing.has_missing(self._state, one)]:
@@ -63,14 +66,14 @@ class RegionMender:
                 try:
                     if await self._mend(number):
                         lost_there[number] = changed
-                except SegmentLost:  # that keeps no other file from coming
+                except SegmentLost:  # continue with the other files
                     unreadable.add(number)
             after = files[-1][0]
             await trio.lowlevel.checkpoint()
         return unreadable
 
     async def _mend(self, number: InodeNumber) -> bool:
-        """Says whether all that has not come is missing there, too."""
+        """Backfill one file, and return whether everything still missing is also missing in the source region."""
         start, is_lost = 0, True
         while (source := missing.source(self._state, number, self._way.region)) is not None:
             page = list(self._state.extents(number, start, FILE_BYTES_MAX, _ROWS))
@@ -83,12 +86,12 @@ class RegionMender:
         return False
 
     async def _fetch(self, moves: Sequence[Relocation], moment: LogIndex, origin: missing.Origin | None) -> bool:
-        """Says the same."""
+        """Fetch and store these ranges, and return whether the remainder is also missing in the source region."""
         way, number, length = self._way, moves[0].number, moves[-1].at + moves[-1].length
         files = (FileData(number, tuple((one.offset, one.length, one.at) for one in moves)),)
         payload, reply = await way.fetch(length, FetchFiles(files, length, moment=moment, origin=origin))
         if reply.lacking is None:
-            return False  # an older node gives what stands there now, or zeros
+            return False  # an older node sends current data or zeros
         came = tuple(part for one in moves for part in _given(one, reply.lacking))
         if came and self._state.find_inode(number) is not None:
             segment = await way.keep(length, effective(self._state, number, way.segments.protection), payload)
@@ -97,14 +100,14 @@ class RegionMender:
 
 
 def _given(move: Relocation, lacking: Sequence[missing.Span]) -> Iterator[Relocation]:
-    """The parts of it that have come."""
+    """Yield the parts of a range that were received."""
     for offset, length, at in missing.parted([(move.offset, move.length, move.at)], sorted(lacking)):
         if at != NOWHERE:
             yield replace(move, offset=offset, length=length, at=at)
 
 
 def _wanted(number: InodeNumber, page: Sequence[tuple[int, Extent]]) -> tuple[list[Relocation], int]:
-    """As many of the missing ones as a segment takes, and the offset at which to go on."""
+    """Return as many missing extents as fit in one segment, and the offset at which to continue."""
     moves: list[Relocation] = []
     at = 0
     for offset, extent in page:

@@ -1,7 +1,7 @@
-"""What regions tell each other of all: who is one, where its nodes are, and which authority is its own.
+"""Gossip between regions about membership, node addresses and certificate authorities.
 
-Rules: of itself a region is believed; of others only what is new, or that one was removed, which all come to know. What
-this region made of another (paused) is nobody else's affair. The node that leads tells; any node listens.
+A region is trusted about itself. About other regions, only additions and removals are accepted, and those spread to all
+regions. Pausing a region is a local decision and is not gossiped. The leader sends gossip, and any node receives it.
 """
 
 import errno
@@ -33,7 +33,7 @@ _ANSWER_S_MAX: Final = 5.0
 
 
 class RegionNews:
-    """On every node; only the leader tells."""
+    """The gossip service. It runs on every node, but only the leader sends."""
 
     def __init__(
         self,
@@ -42,13 +42,13 @@ class RegionNews:
         look: Callable[[], Awaitable[None]],
         visit: Callable[[RegionId], Awaitable[None]],
     ) -> None:
-        """What else there is to do now and then, where the group is led; `visit`: with each region that answers."""
+        """Initialize the service. The leader calls `look` each round, and `visit` for each region that replies."""
         self._look = look
         self._visit = visit
         self._regions = regions
         self._calls = calls
         self._changed = trio.Event()
-        self._known_of_us: dict[RegionId, bytes] = {}  # our authority, as each has it
+        self._known_of_us: dict[RegionId, bytes] = {}  # our CA certificates, as each region knows them
         self.probes: defaultdict[RegionId, Probes] = defaultdict(Probes)
 
     @property
@@ -57,23 +57,23 @@ class RegionNews:
         return [one for one in every if one.is_present and one.id != self._regions.me]
 
     def changed(self) -> None:
-        """There may be something to tell."""
+        """Trigger a gossip round."""
         self._changed.set()
 
     def who_calls(self, volume: VolumeId) -> RegionId:
-        """The region of that volume. Raises NotTrusted, NotAMember: there is none, or not any more."""
+        """Return the region that has this volume. Raises NotTrusted if unknown, NotAMember if removed or paused."""
         every = region_rows.regions(self._regions.metadata.state)
         found = next((one for one in every if one.volume == volume), None)
         if found is None:
-            raise NotTrusted("no region of this group has that volume")
+            raise NotTrusted("that volume does not belong to any region of this group")
         if not found.is_present:
             raise NotAMember(f"region {found.name} was removed from this group")
         if found.standing is RegionStanding.PAUSED:
-            raise NotAMember(f"region {found.name} is paused here: `dwd region resume` lets it go on")
+            raise NotAMember(f"region {found.name} is paused here: run `dwd region resume` to continue")
         return found.id
 
     async def run(self) -> None:
-        """Until cancelled: this node leads no more."""
+        """Send gossip periodically, for as long as this node is the leader."""
         while True:
             self._changed = trio.Event()
             if self._regions.me:
@@ -90,10 +90,10 @@ class RegionNews:
         return tuple(map(told, region_rows.regions(self._regions.metadata.state)))
 
     async def _tell(self, region: RegionId) -> None:
-        with suppress(DwError):  # whoever pulls from there says why
+        with suppress(DwError):  # the replication client reports link errors
             reply = await self._probe(region)
             if not isinstance(reply, KnownRegions):
-                raise BadRequest(f"region {region} answers {type(reply).__name__}")
+                raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
             self.probes[region].used = reply.used
             self._known_of_us[region] = next(
                 (one.authority for one in reply.regions if one.id == self._regions.me), b""
@@ -115,18 +115,18 @@ class RegionNews:
         return reply
 
     async def answer(self, sender: RegionId, request: AskRegions) -> KnownRegions:
-        """Another region tells, and asks."""
+        """Merge another region's gossip, and reply with this region's view."""
         self.probes[sender].called()
         self.probes[sender].coming = request.coming or self.probes[sender].coming
         await self._learn(sender, request.regions)
         metadata = self._regions.metadata
         if request.awaits_cut and cuts.says_word(metadata.state):
             await metadata.perform(Confirm())
-        regions = () if request.coming else self._all()  # that is said each second, and these have certificates
+        regions = () if request.coming else self._all()  # omit certificates from once-a-second progress replies
         return KnownRegions(regions, metadata.state.volume.used, cuts.turn(metadata.state))
 
     def unaware(self) -> Sequence[str]:
-        """The regions that do not know all authorities that count here: they are told at once."""
+        """Return the regions that do not know all current CAs of this region, and trigger gossip to them."""
         ours = self._regions.listening.authorities
         found = [one.name for one in self._others if self._known_of_us.get(one.id) != ours]
         if found:
@@ -142,10 +142,12 @@ class RegionNews:
             except NamespaceRefusal as refusal:
                 if refusal.number not in {errno.EEXIST, errno.EINVAL}:
                     raise
-                _log.warning("region %d says of region %d (%s) what cannot be: %s", sender, one.id, one.name, refusal)
+                _log.warning(
+                    "region %d sent an invalid record for region %d (%s): %s", sender, one.id, one.name, refusal
+                )
 
     def _lesson(self, sender: RegionId, said: PutRegion) -> PutRegion | None:
-        """What is new in it; None: nothing that we believe."""
+        """Return the command that records a gossiped update, or None if it has nothing new and trusted."""
         known = region_rows.find_region(self._regions.metadata.state, said.id)
         if known is None:
             about = (said.name, said.addresses, said.volume, said.authority, said.standing, said.witness)

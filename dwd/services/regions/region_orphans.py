@@ -1,8 +1,8 @@
-"""Files without a name in realms that take forwarded changes: a mount of another region may still write to one.
+"""Deferred deletion of orphans that a mount in another region may still write to through forwarding.
 
-Rules: the home reaps such a file when the other regions have, for each keeps it as long as its own mounts hold it. One
-that cannot be asked, or has not heard that the name is gone, is waited for as long as a node that is away. Nothing of
-this is logged: a new leader asks anew.
+The primary deletes such a file only after the other regions have, because each region keeps it while its own mounts
+have it open. A region that is unreachable or has not yet seen the unlink gets the same grace period as an offline node.
+Nothing is logged, so a new leader asks again.
 """
 
 from collections.abc import Sequence
@@ -20,23 +20,23 @@ from dwd.ports import RegionCalls
 from dwd.services.files.reaping import Reaper
 from dwd.wire.region_messages import AskSessions, SessionsThere
 
-_GRACE_S: Final = 90.0  # then the room is ours again, and a write there is told ESTALE
+_GRACE_S: Final = 90.0  # then the space is reclaimed, and remote writes get ESTALE
 _ASK_S: Final = 1.0
 _ANSWER_S_MAX: Final = 5.0
-_ASKED_MAX: Final = 1024  # by one question: for more, there are several
+_ASKED_MAX: Final = 1024  # orphans per request
 
 
 @attrs.define(eq=False)
 class OrphansAbroad:
-    """One task of the leader."""
+    """The leader task that tracks orphans held open in remote regions."""
 
     state: State
     calls: RegionCalls
-    _waiting: dict[InodeNumber, float] = attrs.field(factory=dict, init=False)  # since when none is known to hold it
+    _waiting: dict[InodeNumber, float] = attrs.field(factory=dict, init=False)  # time last known to be held
     _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     async def run(self, reaper: Reaper) -> None:
-        """Run the reaper, and keep from it what other regions may hold."""
+        """Run the reaper, withholding the orphans that other regions may have open."""
         self._waiting.clear()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(reaper.run, self._keeps)
@@ -68,7 +68,7 @@ class OrphansAbroad:
                 if one.has_data and one.standing is RegionStanding.ACTIVE and one.id != self.state.volume.region:
                     nursery.start_soon(self._ask, one.id, asked, held, doubted)
         now = trio.current_time()
-        held = set(filter(self._is_changed_from_abroad, held))  # a new home would wait for us, and we for it
+        held = set(filter(self._is_changed_from_abroad, held))  # avoid a deadlock with a new primary
         self._waiting |= dict.fromkeys(held & self._waiting.keys(), now)
         free = [one for one in asked if one not in held and (one not in doubted or now - self._waiting[one] > _GRACE_S)]
         for number in free:
@@ -78,7 +78,7 @@ class OrphansAbroad:
     async def _ask(
         self, region: RegionId, asked: Sequence[InodeNumber], held: set[InodeNumber], doubted: set[InodeNumber]
     ) -> None:
-        """Add what it holds, and what it may. An older region names none."""
+        """Add the orphans that a region holds to `held`, and uncertain ones to `doubted`. Older regions list none."""
         for first in range(0, len(asked), _ASKED_MAX):
             request = AskSessions((), tuple(asked[first : first + _ASKED_MAX]))
             try:

@@ -1,8 +1,8 @@
-"""How fast bytes go to another region: no faster than either side has said (`dwd region limit`).
+"""Bandwidth limits between regions (`dwd region limit`). The lower of the two sides' limits applies.
 
-Rules: what asks for bytes says how fast they may come, and whoever sends them holds to that and to its own limit; so
-what counts is what crosses the link, packed as it is. The bytes of files wait for their turn; commands and answers,
-for which somebody may wait, go before them, and those that follow pay for it.
+A request states the rate at which its reply may be sent, and the sender enforces both that rate and its own. The limit
+therefore applies to the compressed bytes on the link. File data is queued. Commands and replies, which a writer may be
+waiting for, bypass the queue, and their size is charged to the data that follows.
 """
 
 from collections import defaultdict
@@ -18,7 +18,7 @@ from dwd.namespace import region_rows
 from dwd.namespace.state import State
 from dwd.ports import WallClock
 
-RATE_MIN: Final = 256 * 1024  # refuse: the bytes that are asked for at once would take longer than they are waited for
+RATE_MIN: Final = 256 * 1024  # refuse: at a lower rate, concurrent fetches would time out
 
 
 @attrs.define(eq=False)
@@ -29,19 +29,19 @@ class _Sending:
 
 @attrs.define(eq=False)
 class Pacing:
-    """On every node, for what it sends."""
+    """The outbound rate limiter of one node."""
 
     state: State
     clock: WallClock
     _sending: defaultdict[RegionId, _Sending] = attrs.field(factory=lambda: defaultdict(_Sending), init=False)
 
     def rate(self, region: RegionId) -> int:
-        """Bytes a second that may go between that region and this one now, as this one says; 0: no bound."""
+        """Return this region's current limit for the link to `region`, in bytes per second (0: unlimited)."""
         record = region_rows.find_region(self.state, region)
         return 0 if record is None or not record.limits else rate_at(record.limits, self.clock.now_ns())
 
     async def hold(self, region: RegionId, asked: int, count: int, *, of_files: bool) -> None:
-        """Return when so many bytes may go to a region, which said how fast it wants them (0: no bound)."""
+        """Wait until `count` bytes may be sent to a region that requested the rate `asked` (0: unlimited)."""
         sending = self._sending[region]
         if not of_files:
             rate = self._lesser(region, asked)

@@ -1,4 +1,4 @@
-"""How it goes with another region: what the node that leads knows beside the state, and forgets with the lead."""
+"""Per-region replication progress, which the leader keeps in memory and loses with its leadership."""
 
 from collections.abc import Collection
 
@@ -14,64 +14,64 @@ from dwd.wire.region_messages import Feed
 
 @attrs.frozen
 class Unlogged:
-    """What a region gave has come, and our log refuses it, or its bytes cannot be had or kept."""
+    """A stall: received changes are refused by the local log, or their data cannot be fetched or stored."""
 
-    after: LogIndex  # it is over when our cursor is another
+    after: LogIndex  # the stall ends when the cursor moves from here
     since: float
     why: str
 
 
 @attrs.frozen
 class Compared:
-    """A comparison with a region that came to its end."""
+    """The result of a completed comparison with a region."""
 
-    when: float  # trio's
+    when: float  # trio time
     verdict: Verdict
-    paths: tuple[str, ...]  # of some of what differs, as people may see them
-    unmended: str = ""  # why ours could not be copied aside, so that no whole sync was asked for
+    paths: tuple[str, ...]  # displayable paths of some differing inodes
+    unmended: str = ""  # why local versions could not be preserved, which prevented a full resync
 
 
 @attrs.frozen
 class Unlike:
-    """A region takes itself for the home of realms, and we do not; or the other way round."""
+    """A disagreement with a region about which realms it is the primary of."""
 
     realms: frozenset[RealmId]
     since: float
-    is_synced: bool = False  # a whole sync was asked for
+    is_synced: bool = False  # a full resync was requested
 
 
 @attrs.define
 class Progress:
-    """How it goes with one region, for those who ask. Times are trio's."""
+    """The status of replication from one region. Times are on trio's clock."""
 
     staleness: Staleness
     arrivals: Arrivals = attrs.field(factory=lambda: Arrivals(LagTarget().seconds))
-    problem: str = ""  # why nothing comes
-    unlogged: Unlogged | None = None  # the last
-    whole: bool = False  # a whole sync is to come, though the state does not say so
-    awaited: Collection[RegionId] = ()  # its next change waits for changes of these
-    compared: Compared | None = None  # the last time
-    unlike: Unlike | None = None  # as the last attempt found
-    is_to_compare: bool = False  # it was away since, or synced
-    is_just_synced: bool = False  # no comparison was begun since: the next does not wait for a rest to end
-    descents: int = 0  # of whole syncs that were begun since one has ended
-    rest_s: float = 0.0  # behind the last of them
-    uncompared: str = ""  # why the last attempt came to nothing
-    pull: Pull | None = None  # the last
-    load: Load | None = None  # of the last whole sync that was weighed, until one has ended
-    lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # as hold_up_word() wants it
-    _more: tuple[int, int] = (0, 0)  # commands and bytes behind its last answer
+    problem: str = ""  # why nothing is being received
+    unlogged: Unlogged | None = None  # the latest stall
+    whole: bool = False  # a full resync is needed, although the state does not record that
+    awaited: Collection[RegionId] = ()  # its next change depends on changes from these regions
+    compared: Compared | None = None  # the latest comparison
+    unlike: Unlike | None = None  # found by the latest attempt
+    is_to_compare: bool = False  # it was offline or resynced since the last comparison
+    is_just_synced: bool = False  # start the next comparison without the usual pause
+    descents: int = 0  # Merkle tree diffs started since the last completed resync
+    rest_s: float = 0.0  # backoff after the last failed resync
+    uncompared: str = ""  # why the last comparison failed
+    pull: Pull | None = None  # the latest fetch planner
+    load: Load | None = None  # size of the current full resync, once estimated
+    lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # see hold_up_word()
+    _more: tuple[int, int] = (0, 0)  # commands and bytes remaining after its last reply
 
     @property
     def lacking(self) -> tuple[int, int]:
-        """Commands and bytes that it has and we lack, as it said last."""
+        """The commands and bytes that are not yet replicated from the region, as of its last reply."""
         sizes = [] if self.pull is None else list(map(bytes_of, self.pull.unlogged))
         return len(sizes) + self._more[0], sum(sizes) + self._more[1] if self.load is None else self.load.left
 
     def told(self, feed: Feed, now: float) -> None:
-        """It has answered."""
+        """Update the progress from a feed reply."""
         if not (self.problem or self._more[0] or self.pull is None or any(self.pull.unlogged)):
-            self.staleness.since = now  # our question has waited there for this
+            self.staleness.since = now  # caught up: the request was long-polling until now
         self.problem, self._more = "", (feed.more, feed.more_bytes)
         if not (feed.more or feed.torn):
             self.staleness.told(feed.upto, now)

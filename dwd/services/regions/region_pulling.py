@@ -1,7 +1,7 @@
-"""Have what other regions took: the shell of dwd.geo.pulling, on the node that leads.
+"""Replication feed client: executes the plans of `dwd.geo.pulling` on the leader.
 
-Rules: the state says how far we are, so whoever leads next goes on from there. Bytes are on our bricks, durably, before
-the command that names them is logged; those that nobody came to name are removed.
+The cursor is in the replicated state, so the next leader resumes from it. File data is durable on the local bricks
+before the command that references it is logged. Segments that end up unreferenced are removed.
 """
 
 import errno
@@ -43,39 +43,39 @@ from dwd.wire.peer_messages import PeerDone
 from dwd.wire.region_messages import AskFeed, Feed, FetchFiles, FetchSegment, SegmentBytes, TellAcked
 
 _log = logging.getLogger("dwd")
-_WAIT_S: Final = 10.0  # of a question for what is new
-_ANSWER_S_MAX: Final = 5.0  # beyond that
-_QUICK_S: Final = 2.0  # a full answer that takes longer comes over a link on which several would not be in time
-_BYTES_S_MAX: Final = 300.0  # for a segment: many are on their way at once, and a link may be slow
-_ACKS_S: Final = 0.2  # between two of them
-_ACKS_MAX: Final = 16  # wait: under way at once
-_ALONG_BYTES_MAX: Final = 16 * MIB  # drop: bytes that came with their commands and are not stored yet; they are fetched
-_GIVEN_UP_S: Final = 0.5  # between two looks whether another home was chosen, or the same; or missing bytes have come
-_HELD_S: Final = 0.02  # between two looks whether what a change waits for has come from a third region
-_ANEW_S: Final = 0.2  # before another look at a state that said something unexpected
-_REFUSED_S: Final = 2.0  # before what was refused is fetched and tried again
+_WAIT_S: Final = 10.0  # long-poll duration of a feed request
+_ANSWER_S_MAX: Final = 5.0  # timeout in addition to that
+_QUICK_S: Final = 2.0  # if a full reply takes longer, pipelined requests would time out on this link
+_BYTES_S_MAX: Final = 300.0  # per segment; many are in flight at once, and the link may be slow
+_ACKS_S: Final = 0.2  # interval between acknowledgments
+_ACKS_MAX: Final = 16  # backpressure: acknowledgments in flight
+_ALONG_BYTES_MAX: Final = 16 * MIB  # drop: buffered inline data; any excess is fetched separately
+_GIVEN_UP_S: Final = 0.5  # poll interval while acknowledgments are withheld for an election or missing data
+_HELD_S: Final = 0.02  # poll interval while a change depends on a third region
+_ANEW_S: Final = 0.2  # delay before restarting after an unexpected cursor change
+_REFUSED_S: Final = 2.0  # delay before refused entries are fetched and tried again
 _AHEAD: Final = (
-    "its clock was more than a minute ahead of ours: set the wrong one right; what it has stamped waits until ours is "
-    "there, or until `dwd region remove --force`"
+    "its clock was more than a minute ahead of this region's: correct the wrong clock; its changes wait until "
+    "the local clock reaches their timestamps, or until `dwd region remove --force`"
 )
 
 
 @attrs.frozen
 class Stored:
-    """The bytes of a command, on our bricks."""
+    """A command's file data, stored on the local bricks."""
 
     segment: Segment
-    lacking: Sequence[missing.Span] = ()  # parts of it that the other region could not give
-    beneath: tuple[FileData, ...] = ()  # later bytes of those, which are laid first: the missing ones cover them
+    lacking: Sequence[missing.Span] = ()  # ranges that the source could not supply
+    beneath: tuple[FileData, ...] = ()  # newer data for those ranges, written first and shadowed by them
 
     def named_by(self, data: StoreData) -> StoreData:
-        """That command, as it is logged here."""
+        """Return the command rewritten to reference the local segment."""
         return StoreData(self.segment, (*self.beneath, *missing.without(data, self.lacking).files))
 
 
 @attrs.frozen
 class Way:
-    """One other region, and what it takes to have something of it."""
+    """A source region, with the local services needed to fetch and store its data."""
 
     region: RegionId
     metadata: Metadata
@@ -83,17 +83,19 @@ class Way:
     space: SpaceKeeper
     calls: RegionCalls
     progress: Progress
-    rate: Callable[[], int]  # bytes a second that may come; 0: no bound
+    rate: Callable[[], int]  # inbound limit in bytes per second; 0: unlimited
     known: KnownBytes
 
     async def store(self, length: int, wanted: Protection | None, request: FetchSegment | FetchFiles) -> Stored:
-        """Fetch so many bytes, and put them on our bricks, durably; nothing names them yet.
+        """Fetch `length` bytes and store them durably in a segment that is not referenced yet.
 
-        Raises DwError: they cannot be had now, or have no room here; nothing is left of them.
+        Raises DwError if the data is unavailable or there is no free space. Nothing is left behind in that case.
         """
         payload, reply = await self.fetch(length, request)
         if reply.lacking and not all_nodes_are(self.metadata.state, WITH_COVERING):
-            raise Unreachable(f"region {self.region} cannot give some bytes, and a node here is too old to note that")
+            raise Unreachable(
+                f"region {self.region} cannot supply some data, and a node here is too old to record it as missing"
+            )
         beneath: tuple[FileData, ...] = ()
         if reply.lacking and isinstance(request, FetchFiles) and may_count_elsewhere(self.metadata.state, self.region):
             payload, beneath = await self._with_later(request, payload, reply.lacking)
@@ -102,14 +104,17 @@ class Way:
     async def _with_later(
         self, request: FetchFiles, payload: bytes, lacking: Sequence[missing.Span]
     ) -> tuple[bytes, tuple[FileData, ...]]:
-        """Of a whole sync, which passes commands by: what stands there now is no older than any that was acknowledged.
+        """Fill missing ranges with their current content, and return the new payload and the filled ranges.
 
-        Returns the payload with such bytes where it had none, and which these are.
+        This is for a full resync, which skips commands. The current content is at least as new as any acknowledged
+        write.
         """
         asked = missing.not_given(request.files, lacking)
         later, reply = await self.fetch(request.length, replace(request, files=asked, moment=missing.NOW))
-        if reply.lacking is None:  # it has sent zeros for what it lacks
-            raise Unreachable(f"another node of region {self.region} answers now, and is too old to say what it lacks")
+        if reply.lacking is None:  # it sent zeros for missing data
+            raise Unreachable(
+                f"a different node of region {self.region} replied, and it is too old to report missing data"
+            )
         came = missing.given(asked, reply.lacking)
         both = bytearray(payload)
         for _, length, at in (one for file in came for one in file.ranges):
@@ -117,16 +122,21 @@ class Way:
         return bytes(both), came
 
     async def fetch(self, length: int, request: FetchSegment | FetchFiles) -> tuple[bytes, SegmentBytes]:
-        """So many bytes, and what it says of them. Raises DwError."""
-        if not self.space.fits(length):  # else they would cross the link again and again
-            raise NoSpace(f"{length} bytes do not fit here: add a brick; what is removed at the home comes behind them")
+        """Fetch `length` bytes, and return them with the reply that describes them. Raises DwError."""
+        if not self.space.fits(length):  # check first, to avoid transferring the data repeatedly
+            raise NoSpace(
+                f"not enough free space here for {length} bytes: add a brick; deletions in the primary region are "
+                "replicated only after this data"
+            )
         reply, payload = await self.calls.ask(self.region, replace(request, rate=self.rate()), _BYTES_S_MAX)
         if not isinstance(reply, SegmentBytes) or len(payload) < length:
-            raise BadRequest(f"region {self.region} answers {type(reply).__name__} of {len(payload)} bytes")
+            raise BadRequest(
+                f"unexpected reply {type(reply).__name__} with {len(payload)} bytes from region {self.region}"
+            )
         return payload, reply
 
     async def keep(self, length: int, wanted: Protection | None, payload: Buffer) -> Segment:
-        """Put bytes that have come on our bricks, as store() does."""
+        """Store already received data on the local bricks, as `store()` does."""
         buffer = new_buffer(length)
         buffer[:length] = memoryview(payload)[:length]
         with self.space.room_for(length):
@@ -136,7 +146,7 @@ class Way:
 
 
 class RegionPuller:
-    """What this region fetches from one other."""
+    """The replication feed client for one source region."""
 
     def __init__(self, way: Way) -> None:
         self._region = way.region
@@ -144,21 +154,21 @@ class RegionPuller:
         self._segments = way.segments
         self._way = way
         self._progress = way.progress
-        self._stored: dict[LogIndex, Stored] = {}  # bytes that are here and not named yet
-        self._along: dict[LogIndex, bytes] = {}  # bytes that came with their commands
-        self._streams = random.getrandbits(62) + 1  # the number of the first: no other leader's, or earlier one's
-        self._told = LogIndex(0)  # how far we have said that we are, or are saying
+        self._stored: dict[LogIndex, Stored] = {}  # stored but not yet referenced
+        self._along: dict[LogIndex, bytes] = {}  # data received inline with commands
+        self._streams = random.getrandbits(62) + 1  # random base, distinct from other leaders' and earlier runs'
+        self._told = LogIndex(0)  # highest index acknowledged or being acknowledged
         self._wake = trio.Event()
         self._logged = trio.Event()
         self._acks_s = _ACKS_S
-        self._everywhere = LogIndex(0)  # what all regions with data have of it
+        self._everywhere = LogIndex(0)  # its index that all data regions have
 
     @property
     def _record(self) -> RegionRecord | None:
         return region_rows.find_region(self._metadata.state, self._region)
 
     async def run(self, until: LogIndex | None = None) -> None:
-        """Until something is as the state does not say it, or cancelled. `until`: as Pull has it."""
+        """Replicate until cancelled or the state changes unexpectedly. See `Pull` for `until`."""
         record = self._record
         if record is None:
             return
@@ -177,7 +187,7 @@ class RegionPuller:
         await trio.sleep(_ANEW_S)
 
     def _is_wanted(self, pull: Pull) -> bool:
-        """What came from a third region may have said that a whole sync of this one is needed, or a copy first."""
+        """Return whether to continue. A third region's changes may have made a full resync or copy necessary."""
         record = self._record
         if pull.until is not None and merging.held_up_by(self._metadata.state):
             return False
@@ -189,7 +199,7 @@ class RegionPuller:
         for effect in pull.next(self._waits):
             nursery.start_soon(self._perform, pull, effect)
         if pull.rest_s:
-            await trio.sleep(pull.rest_s * random.uniform(0.5, 1.0))  # noqa: S311 - not all at once
+            await trio.sleep(pull.rest_s * random.uniform(0.5, 1.0))  # noqa: S311  # jitter
             pull.rested()
             return
         with trio.move_on_after(_HELD_S if self._progress.awaited else math.inf):
@@ -217,12 +227,12 @@ class RegionPuller:
     async def _ask(self, pull: Pull, effect: Ask) -> None:
         asked = trio.current_time()
         try:
-            wait_s = 0.0 if self._progress.problem or pull.until else _WAIT_S  # its end is to be known at once
+            wait_s = 0.0 if self._progress.problem or pull.until else _WAIT_S  # detect recovery immediately
             stream = self._streams + effect.stream if pull.until is None else 0
             request = AskFeed(effect.after, wait_s, self._way.rate(), stream=stream)
             reply, _ = await self._way.calls.ask(self._region, request, wait_s + _ANSWER_S_MAX)
             if not isinstance(reply, Feed):
-                raise BadRequest(f"region {self._region} answers {type(reply).__name__}")
+                raise BadRequest(f"unexpected reply {type(reply).__name__} from region {self._region}")
         except DwError as failure:
             if pull.awaits(effect):
                 self._failed(pull, effect, failure)
@@ -235,12 +245,15 @@ class RegionPuller:
         self._progress.told(reply, trio.current_time())
         self._acks_s = 0.0 if reply.awaited else _ACKS_S
         self._everywhere = reply.everywhere
-        is_torn = reply.torn and reply.upto > pull.last  # else other answers have brought it meanwhile
+        is_torn = reply.torn and reply.upto > pull.last  # otherwise other replies have filled the gap
         if is_torn and region_rows.is_witness(self._metadata.state):
             await self._skip(pull.last, reply.upto)
             pull.is_over = True
-        elif is_torn and pull.until is None:  # else it dropped nothing that is wanted: it never does that
-            _log.info("the outbox of region %d does not reach back to what is here: a whole sync comes", self._region)
+        elif is_torn and pull.until is None:  # with `until`, the needed entries are never dropped
+            _log.info(
+                "the outbox of region %d no longer reaches back to this region's position: starting a full resync",
+                self._region,
+            )
             pull.is_over = self._progress.whole = True
         else:
             self._hold(reply, pull.last)
@@ -248,27 +261,27 @@ class RegionPuller:
             pull.fed(effect, page, reply.window)
 
     def _hold(self, reply: Feed, last: LogIndex) -> None:
-        """Bytes that came along, until it is their turn."""
+        """Buffer inline data until its command is processed."""
         lengths = {entry.index: bytes_of(entry) for entry in reply.entries if entry.index > last}
         if sum(map(len, self._along.values())) < _ALONG_BYTES_MAX:
             self._along |= {index: data for index, data in reply.along if len(data) == lengths.get(index)}
 
     async def _skip(self, after: LogIndex, upto: LogIndex) -> None:
-        """A witness goes on where the other's outbox begins: nobody will ask it for what is before that."""
+        """Advance a witness to the start of the source's outbox. No region will ask it for earlier entries."""
         with suppress(DwError):
             await self._metadata.perform(Replicate(self._region, after, (), upto, everywhere=upto))
 
     def _failed(self, pull: Pull, effect: Ask | Fetch, failure: DwError) -> None:
-        if isinstance(effect, Fetch) and not isinstance(failure, Unreachable):  # no answer of the feed ends that
-            self._stays_at(pull.cursor, f"what came from region {self._region} waits for its bytes: {failure}")
+        if isinstance(effect, Fetch) and not isinstance(failure, Unreachable):  # a feed reply must not clear this
+            self._stays_at(pull.cursor, f"changes from region {self._region} are waiting for their data: {failure}")
             pull.failed(effect)
             return
-        if not self._progress.problem:  # once for each time that it is away, whatever else is tried
-            _log.warning("nothing comes from region %d: %s", self._region, failure)
+        if not self._progress.problem:  # log once per outage
+            _log.warning("cannot replicate from region %d: %s", self._region, failure)
         self._progress.problem, self._progress.is_to_compare = str(failure), True
         pull.failed(effect)
 
-    # ---- bytes ----
+    # ---- file data ----
 
     async def _fetch(self, pull: Pull, effect: Fetch) -> None:
         index, length = effect.entry.index, bytes_of(effect.entry)
@@ -284,14 +297,14 @@ class RegionPuller:
             pull.fetched(index)
 
     async def _at_hand(self, entry: Shipped) -> Buffer | None:
-        """Its bytes, if they came along with it, or were here before."""
+        """Return the entry's data if it arrived inline or is already stored locally."""
         if entry.index in self._along:
             return self._along.pop(entry.index)
         segment = entry.operation.segment if isinstance(entry.operation, StoreData) else None
         return None if segment is None else await self._way.known.read(segment)
 
     def _protection_of(self, entry: Shipped) -> Protection:
-        """As our own policies say; of files that are not here yet, the volume's."""
+        """Return the protection that local policies require, or the volume's default for unknown files."""
         state, default = self._metadata.state, self._segments.protection
         files = entry.operation.files if isinstance(entry.operation, StoreData) else ()
         here = (file.number for file in files if file.ranges and state.find_inode(file.number) is not None)
@@ -300,14 +313,14 @@ class RegionPuller:
     # ---- the log ----
 
     async def _log(self, pull: Pull, effect: Log) -> None:
-        """Once it is on its way, its segments are in flight until the outcome is known, whether or not we wait."""
-        await self._metadata.catch_up()  # a backlog may come faster than the state store's disk takes it
-        entries = fitting([self._ours(entry) for entry in effect.entries])  # bytes that are lacking make more ranges
+        """Log the entries. Their segments stay in flight until the outcome is known, even if this is cancelled."""
+        await self._metadata.catch_up()  # a backlog may arrive faster than the state store can flush
+        entries = fitting([self._ours(entry) for entry in effect.entries])  # missing data adds ranges
         if len(entries) < len(effect.entries):
             effect = Log(effect.after, effect.entries[: len(entries)], entries[-1].index)
         operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere, says_passable=True)
         named = [self._stored.pop(entry.index).segment for entry in effect.entries if entry.index in self._stored]
-        if not self._acks_s:  # our word is waited for
+        if not self._acks_s:  # a writer is waiting for the acknowledgment
             self._metadata.syncs.hurry()
         try:
             await self._metadata.perform(operation, partial(self._land, named))
@@ -324,7 +337,7 @@ class RegionPuller:
         self._logged.set()
 
     def _count(self, entries: Sequence[Shipped]) -> None:
-        """Those that were applied, from the time of its log to that of ours; the others come again."""
+        """Record the lag of the applied entries, from the source's log time to the local one."""
         record, now = self._record, self._metadata.state.logged
         for entry in entries:
             if record is not None and entry.index <= record.applied:
@@ -333,17 +346,17 @@ class RegionPuller:
     def _refused(self, after: LogIndex, failure: DwError) -> None:
         is_ahead = isinstance(failure, NamespaceRefusal) and failure.number == errno.ETIME
         why = _AHEAD if is_ahead else failure
-        self._stays_at(after, f"what came from region {self._region} cannot be logged: {why}")
+        self._stays_at(after, f"changes from region {self._region} cannot be logged: {why}")
 
     def _stays_at(self, after: LogIndex, why: str) -> None:
-        """It is said once, however often it is tried, and shown until the cursor moves."""
+        """Record a stall. It is logged once and reported until the cursor moves."""
         known = self._progress.unlogged
         if known is None or (known.after, known.why) != (after, why):
             self._progress.unlogged = Unlogged(after, trio.current_time(), why)
             _log.warning("%s", why)
 
     def _ours(self, entry: Shipped) -> Shipped:
-        """With the segment that its bytes are in here."""
+        """Return the entry rewritten to reference the local segment."""
         stored = self._stored.get(entry.index)
         if stored is None or not isinstance(entry.operation, StoreData):
             return entry
@@ -354,17 +367,17 @@ class RegionPuller:
             self._segments.in_flight.discard(segment.id)
 
     async def _remove_unnamed(self, segments: Sequence[Segment]) -> None:
-        """The bytes of what is void here."""
+        """Remove the segments that no applied command references."""
         named = self._metadata.state.names_segment
         await self._segments.abandon(segment for segment in segments if not named(segment.id))
 
     def _other_homes(self) -> tuple[tuple[RealmId, int, RegionId], ...]:
-        """Of which that region may take itself for the home still."""
+        """Return the realms that have changed primary and that the source region may still claim."""
         realms = region_rows.realms(self._metadata.state).values()
         return tuple((one.id, one.epoch, one.home) for one in realms if one.former and one.home != self._region)
 
     async def _acknowledge(self, nursery: trio.Nursery) -> None:
-        """Say what is here for good; at first what was here before, for nobody may have heard of it."""
+        """Acknowledge durable progress, starting with the current position in case that was never received."""
         places = trio.Semaphore(_ACKS_MAX)
         while True:
             await places.acquire()
@@ -372,13 +385,13 @@ class RegionPuller:
             await trio.sleep(self._acks_s)
 
     async def _next_word(self) -> TellAcked:
-        """When there is something to say, and a power cut cannot take it back."""
+        """Wait until there is new, durable progress, and return its acknowledgment."""
         while True:
             self._logged = trio.Event()
             record = self._record
             state = self._metadata.state
             is_held_up = await hold_up_word(state, self._region, self._progress.lost_there)
-            # What was passed by for a copy is not here before that has ended, and must not count for a quorum.
+            # Changes skipped for a pending copy are not here until it completes, and must not count toward a quorum.
             if is_held_up or is_given_up(state, self._region) or merging.copied_from(state):
                 await trio.sleep(_GIVEN_UP_S)
             elif record is not None and not record.torn and record.applied > self._told:
@@ -390,7 +403,7 @@ class RegionPuller:
                 await self._logged.wait()
 
     async def _tell(self, word: TellAcked, place: trio.Semaphore) -> None:
-        """If the last that was said is not heard, it is said again."""
+        """Send an acknowledgment, and schedule a resend if it fails and is still the latest."""
         reply = None
         with suppress(DwError):
             reply, _ = await self._way.calls.ask(self._region, word, _ANSWER_S_MAX)

@@ -1,7 +1,7 @@
-"""Sessions of mounts of other regions, whose changes were forwarded here: ended when the mounts are gone.
+"""Sessions for remote mounts that forward changes to this region, and their cleanup.
 
-Rules: a region knows its own mounts, and is asked which of them are still there. One that cannot be asked keeps them
-all: a change that is sent again must be known. Whoever asked for a change that is on its way has its session there.
+Each region is asked which of its mounts still exist. An unreachable region keeps all its sessions, so that a resent
+change is still recognized. A mount with a change in flight always has a session in its own region.
 """
 
 from collections.abc import Iterator
@@ -21,24 +21,24 @@ from dwd.services.metadata.metadata import Metadata
 from dwd.wire.region_messages import AskSessions, SessionsThere
 
 _ANSWER_S_MAX: Final = 5.0
-_ASKED_MAX: Final = 4096  # by one question: for more, there are several
+_ASKED_MAX: Final = 4096  # sessions per request
 _NOBODYS: Final = NodeId(0)
 
 
 @attrs.frozen
 class SessionsOfOthers:
-    """On every node; the leader ends them."""
+    """The manager of remote mounts' sessions. Any node opens them, and the leader closes them."""
 
     metadata: Metadata
     calls: RegionCalls
 
     async def open(self, region: RegionId, session: SessionId) -> None:
-        """Know one of a region. It hangs on no node of ours: nobody gives it up for being away."""
+        """Open a session for a remote mount. It belongs to no local node, so it never expires with one."""
         if find_session(self.metadata.state, session) is None:
             await self.metadata.perform(OpenSession(session, _label(region), _NOBODYS, daemon=True))
 
     async def answer(self, request: AskSessions) -> SessionsThere:
-        """Which of these are of mounts that are here, and which of the orphans are (region_orphans.py)."""
+        """Report which of the given sessions and orphans still exist in this region."""
         await self.metadata.refresh()
         state = self.metadata.state
         inodes = [one for one in map(state.find_inode, request.orphans[:_ASKED_MAX]) if one is not None]
@@ -49,17 +49,17 @@ class SessionsOfOthers:
         )
 
     async def end_gone(self, region: RegionId) -> None:
-        """Ask a region for its mounts, and end the sessions of others. Raises DwError: they stay."""
+        """Close the sessions of a region's mounts that no longer exist. On DwError, the rest stay open."""
         known = tuple(self._of(region))
         for first in range(0, len(known), _ASKED_MAX):
             asked = known[first : first + _ASKED_MAX]
             reply, _ = await self.calls.ask(region, AskSessions(asked), _ANSWER_S_MAX)
             if not isinstance(reply, SessionsThere):
-                raise BadRequest(f"region {region} answers {type(reply).__name__}")
+                raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
             await self._end(set(asked) - set(reply.sessions))
 
     async def end_removed(self) -> None:
-        """Those of regions that were removed."""
+        """Close the sessions of removed regions."""
         for region in list(region_rows.regions(self.metadata.state)):
             if not region.is_present:
                 await self._end(set(self._of(region.id)))

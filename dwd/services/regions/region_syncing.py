@@ -1,10 +1,13 @@
-"""Take a whole sync of another region, where its outbox does not reach back to what we have.
+"""Full resync client, used when the source's outbox no longer reaches back to the local position.
 
-Rules: it begins with a descent of the Merkle trees, which says what it speaks of (region_descending.py). From then on
-what is here is a mixture until the last part is logged, and the state says so. What is next is decided by
-dwd.namespace.sync_receiving; its commands are logged in order, while bytes for those that follow are on their way.
-Broken off, it begins again, and files that were copied are not sent anew. One that was not whole is, so bytes wait a
-while for a link that is cut. A comparison follows it (region_comparing.py).
+A resync starts with a Merkle tree diff that determines its scope (`dwd.services.regions.region_descending`). From then
+until the last part is logged, the local copy is partially resynced, and the state records that.
+`dwd.namespace.sync_receiving` plans the steps. Its commands are logged in order while the data for later ones is being
+fetched.
+
+An interrupted resync starts again but skips the files that were completely copied. A partly copied file is sent again,
+so data fetches wait out a link failure for some time. A comparison follows each resync
+(`dwd.services.regions.region_comparing`).
 """
 
 import logging
@@ -50,17 +53,18 @@ _T = TypeVar("_T")
 _ReplyT = TypeVar("_ReplyT", bound=RegionReply)
 _log = logging.getLogger("dwd")
 _ANSWER_S_MAX: Final = 60.0
-_TURN_S_MAX: Final = 5.0  # drop: for a region to say its turn
-_AT_ONCE_MAX: Final = 8  # segments on their way; then the next step waits
+_TURN_S_MAX: Final = 5.0  # drop: timeout for a region to report its turn
+_AT_ONCE_MAX: Final = 8  # segments in flight; beyond this, the next step waits
 _AGAIN_S: Final = 1.0
-_TELL_S: Final = 1.0  # between two words of how much is left
-_REST_S_MAX: Final = 30.0  # between two that fail for what does not end by itself: each is a command at the home
-_SETTLING_S_MAX: Final = 8.0  # likewise for a cut: the home remembers all that comes between two
-_TRIES_MAX: Final = 300  # of bytes, while the other region cannot be reached; then the sync is broken off
-_DESCENTS_MAX: Final = 3  # each reads all rows in both regions: a sync that is broken off more often goes on without
+_TELL_S: Final = 1.0  # interval between progress reports
+_REST_S_MAX: Final = 30.0  # longest backoff after persistent failures; each attempt logs a command in the primary
+_SETTLING_S_MAX: Final = 8.0  # likewise while waiting for a stable cut; the primary retains all changes in between
+_TRIES_MAX: Final = 300  # fetch attempts while the source is unreachable, before the resync is aborted
+_DESCENTS_MAX: Final = 3  # each diff reads all rows in both regions; further attempts go without one
 _UNSETTLED: Final = (
-    "its active-active directories are copied when all regions have seen what was changed there lately: that takes "
-    "seconds, unless one is away or paused (until it is back or removed), or two keep writing to one file"
+    "its active-active directories will be copied once all regions have seen the recent changes to them: this "
+    "takes seconds, unless a region is offline or paused (until it returns or is removed), or two regions keep "
+    "writing to the same file"
 )
 _TO_COME: Final = Protection(1, 0)
 
@@ -69,7 +73,7 @@ Descend: TypeAlias = Callable[[Way, SyncBegun], Awaitable[Differing | None]]
 
 @attrs.define(eq=False)
 class _Coming:
-    """Bytes on their way, and the command that they are for: it names `promised`, and is to name `stored`."""
+    """Data being fetched for a command that references the placeholder `promised` until it is `stored`."""
 
     promised: SegmentId
     here: trio.Event = attrs.field(factory=trio.Event)
@@ -77,7 +81,7 @@ class _Coming:
 
 
 class RegionSyncer:
-    """One sync of one region. `keeping` saves what is here and not there; `descend`: what differs."""
+    """One full resync from one region. `keeping` preserves divergent files, and `descend` finds differences."""
 
     def __init__(self, way: Way, keeping: StrayKeeping, descend: Descend) -> None:
         self._descend = descend
@@ -86,14 +90,14 @@ class RegionSyncer:
         self._segments = way.segments
         self._progress = way.progress
         self._keeping = keeping
-        self._kept: set[InodeNumber] = set()  # a large file is not copied again for each of its segments
+        self._kept: set[InodeNumber] = set()  # avoids preserving a large file once per segment
         self._coming: dict[SegmentId, _Coming] = {}
-        self._queue: deque[Transfer] = deque()  # to be logged, in this order
+        self._queue: deque[Transfer] = deque()  # commands to log, in order
         self._unnamed: dict[SegmentId, Segment] = {}
         self._load = Load(0)
 
     async def run(self) -> None:
-        """Returns when it is done, or broken off."""
+        """Run the resync until it completes or is aborted."""
         region = self._way.region
         try:
             await self._sync()
@@ -102,14 +106,14 @@ class RegionSyncer:
         else:
             self._progress.is_to_compare = self._progress.is_just_synced = True
             self._progress.descents, self._progress.rest_s, self._progress.load = 0, 0.0, None
-            _log.info("all of region %d is here: what it does from now on follows", region)
+            _log.info("full resync from region %d is complete; continuing with incremental replication", region)
         finally:
             await self._remove_unnamed()
 
     async def _broken_off(self, failure: DwError) -> None:
-        is_news = isinstance(failure, RegionRefused) and str(failure) != self._progress.problem  # somebody has to act
+        is_news = isinstance(failure, RegionRefused) and str(failure) != self._progress.problem  # needs an operator
         if is_news or not self._progress.problem:
-            _log.warning("a whole sync of region %d is broken off: %s", self._way.region, failure)
+            _log.warning("full resync from region %d was aborted: %s", self._way.region, failure)
         self._progress.problem = str(failure)
         is_passing = isinstance(failure, Unreachable | Overloaded)
         longest_s = _AGAIN_S if is_passing else _SETTLING_S_MAX if isinstance(failure, NothingToDo) else _REST_S_MAX
@@ -121,9 +125,11 @@ class RegionSyncer:
         copied = merging.copied_from(self._metadata.state)
         wants_cut = self._way.region in copied and all_nodes_are(self._metadata.state, WITH_CUTS)
         if wants_cut and not all_apply_as(self._metadata.state, WITH_CUTS):
-            raise NothingToDo("the nodes of this region are of two versions: a copy begins when all are of one")
+            raise NothingToDo(
+                "the nodes of this region run different versions: the copy starts once all run the same version"
+            )
         begun = await self._ask(BeginSync(wants_cut), SyncBegun)
-        first = opening(self._metadata.state, self._way.region, begun.begun)  # a refusal costs no descent
+        first = opening(self._metadata.state, self._way.region, begun.begun)  # fail before the costly diff
         if self._way.region in copied:
             await self._check_copy(first)
         self._progress.problem = ""
@@ -132,7 +138,7 @@ class RegionSyncer:
         steps = catch_up(self._metadata.state, self._way.region, begun.begun, doubts, differing)
         told = next(steps)
         if isinstance(told, Transfer):
-            await self._log(told)  # now the state knows of every new home, and what is here and not there
+            await self._log(told)  # records new primaries and divergent changes in the state
         self._progress.whole = False
         if merging.copied_from(self._metadata.state) != copied:
             raise Overloaded(AS_A_COPY)
@@ -140,7 +146,11 @@ class RegionSyncer:
         await self._perform(steps, begun)
 
     async def _until_unhindered(self) -> None:
-        """Now and then we hear what it says of realms, and merge on: some copy may be waiting for just that."""
+        """Wait while a copy from another region is pending.
+
+        Meanwhile, periodically apply the source's realm records and active-active changes, because that copy may depend
+        on them.
+        """
         state, region, due = self._metadata.state, self._way.region, trio.current_time() + _SETTLING_S_MAX
         while (copied := merging.copied_from(state)) and region not in copied:
             if trio.current_time() >= due:
@@ -148,16 +158,16 @@ class RegionSyncer:
                 await self._log(first)
                 await self._merge_on(first.upto)
                 due = trio.current_time() + _SETTLING_S_MAX
-            self._progress.problem = "active-active directories have to come from their home first"
+            self._progress.problem = "active-active directories must first be copied from their primary region"
             await trio.sleep(_AGAIN_S)
 
     async def _check_copy(self, first: Transfer) -> None:
-        """Give our word, by which more gets settled. Raises NothingToDo: it cannot begin yet."""
+        """Confirm the cut, which lets more changes become stable. Raises NothingToDo if the copy must wait."""
         if first.cut is not None:
             await self._log(first)
         if not (hindrance := self._hindrance(first) or await self._gap(first)):
             await self._put_off(is_put_off=False)
-            hindrance = self._hindrance(first)  # more may have been merged until that was logged
+            hindrance = self._hindrance(first)  # more may have been merged in the meantime
         if hindrance:
             is_behind = first.cut is not None and cuts.is_behind(self._metadata.state, await self._turns())
             await self._put_off(is_put_off=is_behind)
@@ -165,30 +175,33 @@ class RegionSyncer:
             raise NothingToDo(hindrance)
 
     async def _gap(self, first: Transfer) -> str:
-        """Not empty: a region has dropped changes that the cut lacks."""
+        """Return a reason to wait if some region has dropped changes that the cut lacks, else an empty string."""
         for region, after in () if first.cut is None else cuts.to_ask(self._metadata.state, first):
             if (await ask(self._way.calls, region, AskFeed(after, 0.0, self._way.rate()), Feed, _ANSWER_S_MAX)).torn:
                 return _UNSETTLED
         return ""
 
     async def _differing(self, begun: SyncBegun) -> Differing | None:
-        """None: every inode is to be listed."""
+        """Return the inodes that differ, or None if all inodes must be listed."""
         if self._progress.descents >= _DESCENTS_MAX:
             return None
         self._progress.descents += 1
         record = region_rows.find_region(self._metadata.state, self._way.region)
-        if record is not None and record.torn:  # rows of a sync that was cancelled are not to come behind our snapshot
+        if record is not None and record.torn:  # keep a cancelled resync's rows from following the snapshot
             await self._log(opening(self._metadata.state, self._way.region, begun.begun))
         return await self._descend(self._way, begun)
 
     def _hindrance(self, first: Transfer) -> str:
-        """Why a copy cannot begin so; empty: it can."""
+        """Return the reason why the copy cannot start with this command, or an empty string if it can."""
         if cuts.lacks_ours(self._metadata.state, first):
-            return "what was changed here has to be there first"
+            return "this region's changes must be replicated there first"
         return "" if first.cut is None or cuts.is_enough(self._metadata.state, first) else _UNSETTLED
 
     async def _turns(self) -> list[int]:
-        """Of all others, who each say a word for it. One that does not answer would get nothing of our merging on."""
+        """Return the turns of all other regions, each of which confirms its progress for the cut.
+
+        Unresponsive regions are skipped, because they would not benefit from further merging here.
+        """
         turns, request = list[int](), AskRegions((), awaits_cut=True)
         for one in cuts.others(self._metadata.state):
             with suppress(DwError):
@@ -201,7 +214,7 @@ class RegionSyncer:
             await self._metadata.perform(PutOffCopy(region, is_put_off))
 
     async def _merge_on(self, upto: LogIndex) -> None:
-        """Its changes of active-active realms, unless a copy holds them up."""
+        """Apply the source's active-active changes up to `upto`, unless a pending copy blocks them."""
         if self._cursor < upto and not merging.held_up_by(self._metadata.state):
             await RegionPuller(self._way).run(upto)
 
@@ -219,7 +232,7 @@ class RegionSyncer:
                 answer = None
                 match step:
                     case Wanted():
-                        await self._log_all(0)  # what is asked next depends on it
+                        await self._log_all(0)  # the next request depends on them
                         answer = await self._portion(begun, step)
                     case Fetch():
                         answer = self._promise(step, begun.begun.moment, nursery)
@@ -232,7 +245,7 @@ class RegionSyncer:
                         assert_never(step)
 
     async def _portion(self, begun: SyncBegun, wanted: Wanted) -> Portion:
-        """With the first we hear how much there is to come."""
+        """Request the next portion. The first reply also carries the size estimate."""
         record = region_rows.find_region(self._metadata.state, self._way.region)
         weigh = None if record is None or self._progress.load is self._load else record.copied
         reply = await self._ask(AskSync(begun.sync, wanted, self._way.rate(), weigh), SyncAnswer)
@@ -241,17 +254,19 @@ class RegionSyncer:
         return reply.portion
 
     async def _tell_what_is_left(self, upto: LogIndex) -> None:
-        """The other region cannot know which of the bytes that it has sent are here."""
+        """Report the remaining bytes periodically, since the source cannot tell what has been stored here."""
         while True:
             await trio.sleep(_TELL_S)
             if self._load.estimated or self._load.asked:
-                with suppress(DwError):  # it is only for figures
+                with suppress(DwError):  # only used for metrics
                     await self._ask(AskRegions((), (upto, self._load.left)), KnownRegions)
 
     async def _merge(self, upto: LogIndex) -> None:
         await self._merge_on(upto)
         if self._cursor != upto:
-            raise Overloaded(self._progress.problem or "its changes of active-active directories have not all come")
+            raise Overloaded(
+                self._progress.problem or "not all of its changes to active-active directories have arrived"
+            )
 
     @property
     def _cursor(self) -> LogIndex:
@@ -262,7 +277,7 @@ class RegionSyncer:
         return await ask(self._way.calls, self._way.region, request, expected, _ANSWER_S_MAX)
 
     def _promise(self, step: Fetch, moment: LogIndex, nursery: trio.Nursery) -> StoreData:
-        """Have the bytes fetched; until they are here a segment stands for them that is not there."""
+        """Start fetching the data, and return a command that references a placeholder segment."""
         files: list[FileData] = []
         length = 0
         for number, offset, count in step.pieces:
@@ -287,13 +302,13 @@ class RegionSyncer:
         coming.here.set()
 
     async def _patiently(self, fetch: Callable[[], Awaitable[_T]]) -> _T:
-        """Raises what the last try does."""
+        """Retry `fetch` while the source is unreachable. Raises the error of the last attempt."""
         for _ in range(_TRIES_MAX - 1):
             try:
                 fetched = await fetch()
             except Unreachable as failure:
                 if not self._progress.problem:
-                    _log.warning("a whole sync of region %d waits for it: %s", self._way.region, failure)
+                    _log.warning("full resync is waiting for region %d: %s", self._way.region, failure)
                 self._progress.problem = str(failure)
                 await trio.sleep(_AGAIN_S)
             else:
@@ -302,14 +317,17 @@ class RegionSyncer:
         return await fetch()
 
     def _do_without_doubted_bytes(self) -> None:
-        """If the home cannot read them, no sync that asks for them ends, and nothing else comes meanwhile."""
-        self._progress.descents = _DESCENTS_MAX  # another would find them again
+        """Exclude suspect file data from later attempts.
+
+        If the primary cannot read that data, a resync that requests it never completes and blocks all replication.
+        """
+        self._progress.descents = _DESCENTS_MAX  # another diff would find it again
         if (last := self._progress.compared) is not None:
             verdict = attrs.evolve(last.verdict, doubts=last.verdict.doubts.without_files())
             self._progress.compared = attrs.evolve(last, verdict=verdict)
 
     async def _log_all(self, but: int) -> None:
-        """Log what is in hand, but for the last so many."""
+        """Log the queued commands, except for the last `but`."""
         while len(self._queue) > but:
             await self._log(self._queue.popleft())
 
@@ -320,7 +338,7 @@ class RegionSyncer:
         coming = self._coming.pop(step.data.segment.id)
         await coming.here.wait()
         if coming.stored is None:
-            raise BadRequest("the bytes of a file did not come")
+            raise BadRequest("the data of a file was not received")
         segment, data = coming.stored.segment, coming.stored.named_by(step.data)
         if at_stake := strays.overlaid(self._metadata.state, self._way.region, data) - self._kept:
             await self._keeping.keep_overlaid(self._way.region, at_stake)
@@ -335,6 +353,6 @@ class RegionSyncer:
 
 
 def first_failure(failures: BaseExceptionGroup[DwError]) -> DwError:
-    """However deep in nurseries it was raised."""
+    """Return the first error in a possibly nested exception group."""
     found = failures.exceptions[0]
     return first_failure(found) if isinstance(found, BaseExceptionGroup) else found

@@ -1,8 +1,8 @@
-"""Whole syncs and comparisons that other regions make here: each over a snapshot of one moment, a question at a time.
+"""Server side of full resyncs and comparisons. Each is served from one snapshot, one request at a time.
 
-Rules: a question may be asked again, and has the same answer. A sync that nobody asks for any more is given up, for it
-keeps the state store's log from being cut; whoever comes back begins another, which tells only what it has not got.
-The bytes of a sync are those of its snapshot, too: the log says that it begins, so that whoever leads keeps them.
+Requests are idempotent. An idle snapshot is released, because it prevents truncation of the state store's log. A client
+that returns later starts a new resync, which sends only what it still lacks. File data is also served as of the
+snapshot: the start of a resync is logged, so that any leader retains the segments.
 """
 
 import secrets
@@ -40,7 +40,7 @@ from dwd.wire.region_messages import (
 _T = TypeVar("_T")
 _IDLE_S: Final = 120.0
 _SYNC_BITS: Final = 62
-_GIVEN_UP: Final = "that snapshot was given up there: it begins again"
+_GIVEN_UP: Final = "the source region has released that snapshot: starting again"
 
 
 @attrs.define(eq=False)
@@ -51,13 +51,13 @@ class _Sync:
     tree: merkle.Tree
     single_home_tree: merkle.Tree
     asked: float
-    moment: LogIndex  # as Begun says it
+    moment: LogIndex  # as reported in Begun
     lock: trio.Lock = attrs.field(factory=trio.Lock)
-    is_over: bool = False  # a question that reads every inode is not to keep the next sync waiting
+    is_over: bool = False  # aborts a long scan, so that it does not delay the next resync
 
 
 class Telling:
-    """On every node."""
+    """The resync and comparison server, which runs on every node."""
 
     def __init__(
         self, consensus: Consensus, open_snapshot: Callable[[], AbstractContextManager[Store]], metadata: Metadata
@@ -68,7 +68,7 @@ class Telling:
         self._syncs: dict[RegionId, _Sync] = {}
 
     async def begin(self, region: RegionId, request: BeginSync) -> SyncBegun:
-        """Begin one, in the place of any other of that region. Raises Unreachable: what is new is not known here."""
+        """Start a resync, replacing the region's previous one. Raises Unreachable if the state may be stale."""
         if all_nodes_are(self._metadata.state, WITH_AWAITED_SYNCS):
             await self._metadata.perform(AwaitSync(region))
         sync = await self._open(region)
@@ -79,7 +79,7 @@ class Telling:
         return SyncBegun(sync.id, begun)
 
     async def begin_comparing(self, region: RegionId) -> ComparingBegun:
-        """The same of a comparison. Raises NothingToDo, too: a whole sync is under way here."""
+        """Start a comparison, like `begin()`. Also raises NothingToDo while this region is being resynced."""
         sync = await self._open(region)
         try:
             moment = comparing.moment(sync.state, sync.state.volume.region)
@@ -101,7 +101,7 @@ class Telling:
         return sync
 
     async def answer(self, region: RegionId, request: AskSync) -> SyncAnswer:
-        """What changed since that region had it. Raises NothingToDo: there is no such sync (any more)."""
+        """Return what has changed since the region's copy. Raises NothingToDo if the resync is not open."""
 
         def question(sync: _Sync, _: Beat) -> SyncAnswer:
             weight = 0 if request.weigh is None else weigh(sync.state, request.wanted, request.weigh)
@@ -110,7 +110,7 @@ class Telling:
         return await self._ask(region, request.sync, question)
 
     async def laid(self, region: RegionId, request: FetchFiles) -> Laid:
-        """Where those bytes were, if they are asked for as of the snapshot that is open for that region."""
+        """Return the extents of the requested ranges, if the request refers to the region's open snapshot."""
         sync = self._syncs.get(region)
         if sync is None or request.origin is not None or request.moment != sync.moment:
             return {}
@@ -119,7 +119,10 @@ class Telling:
         return {}
 
     async def subtrees(self, region: RegionId, request: AskSubtrees) -> Subtrees:
-        """Of our tree; a question for none ends the comparison. Raises NothingToDo likewise; BadRequest."""
+        """Return Merkle subtree digests. A request without spans ends the comparison.
+
+        Raises NothingToDo if the snapshot is not open, or BadRequest.
+        """
 
         def question(sync: _Sync, beat: Beat) -> tuple[merkle.Subtree, ...]:
             def go_on(done: int) -> None:
@@ -149,7 +152,7 @@ class Telling:
             return found
 
     async def run(self) -> None:
-        """Give up those that nobody asks for."""
+        """Release idle snapshots periodically."""
         while True:
             await trio.sleep(_IDLE_S / 4)
             for region, sync in list(self._syncs.items()):

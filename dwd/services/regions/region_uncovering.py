@@ -1,7 +1,8 @@
-"""A new home gives files the promised bytes back that missing ones cover, on the node that leads (ADR 31).
+"""Restoration of acknowledged data shadowed by missing extents, run by a new primary's leader (ADR 31).
 
-Rules: the write that is missing is better, so it is asked for first: of the home before, if that answers, and of every
-third region with data, which is waited for. With that one it may have been acknowledged; without, it never was.
+The missing write is preferable, so it is requested first: from the former primary if that is reachable, and from every
+third data region, which is waited for. If a third region has the write, it may have been acknowledged. Otherwise it
+never was.
 """
 
 import logging
@@ -20,9 +21,10 @@ from dwd.model.region import RealmId, RegionId
 from dwd.model.segment import Extent, Placed
 from dwd.namespace import covering, missing, region_rows
 from dwd.namespace.policies import effective, strongest
+from dwd.namespace.queries import Move
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Uncover
-from dwd.namespace.repacking import Move, bounded
+from dwd.namespace.repacking import bounded
 from dwd.namespace.uncovering import may_uncover
 from dwd.services.files.space import SpaceKeeper
 from dwd.services.metadata.metadata import Metadata
@@ -34,12 +36,12 @@ from dwd.services.timing.beats import next_beat
 _log = logging.getLogger("dwd")
 _LOOK_S: Final = 1.0
 _REST_S_MAX: Final = 60.0
-_ROWS: Final = 256  # files, or extents of one, looked at in one turn of the loop
+_ROWS: Final = 256  # files, or extents of one file, scanned per event loop turn
 
 
 @attrs.frozen
 class Uncovering:
-    """One task. `ways`: to the regions that are followed."""
+    """The task that restores shadowed extents. `ways` returns the regions being replicated from."""
 
     metadata: Metadata
     segments: Segments
@@ -47,7 +49,7 @@ class Uncovering:
     ways: Callable[[], Mapping[RegionId, Way]]
 
     async def run(self) -> None:
-        """Until cancelled. What fails is tried ever more rarely: health tells of the files as long as it takes."""
+        """Restore extents until cancelled, with backoff on failure. Health checks report the files meanwhile."""
         state, rest_s = self.metadata.state, _LOOK_S
         while True:
             await next_beat(_LOOK_S)
@@ -59,17 +61,17 @@ class Uncovering:
             rest_s = min(2 * rest_s, _REST_S_MAX) if any(tried) else _LOOK_S
 
     def _is_due(self, realm: RealmRecord) -> bool:
-        """A third region gives bytes only when it knows who is the home now."""
+        """Return whether restoration may start. Third regions supply data only once they know the new primary."""
         state = self.metadata.state
         two = {state.volume.region, realm.former}
         thirds = (one for one in region_rows.regions(state) if one.has_data and one.id not in two)
         return may_uncover(state, realm) and all(one.id in self.ways() and one.acked >= realm.reached for one in thirds)
 
     async def _try(self, realm: RealmRecord) -> bool:
-        """Says whether it has any."""
+        """Try to restore a realm's shadowed extents, and return whether it had any."""
         if not await self._next(realm.id, (InodeNumber(0), 0)):
             return False
-        awaited: set[InodeNumber] = set()  # a third region has their write, and its bricks may only be away
+        awaited: set[InodeNumber] = set()  # a third region has the write, and its bricks may be only offline
         with suppress(DwError):
             for way in list(self.ways().values()):
                 record = region_rows.find_region(self.metadata.state, way.region)
@@ -85,7 +87,7 @@ class Uncovering:
         return True
 
     async def _next(self, realm: RealmId, place: tuple[InodeNumber, int]) -> Sequence[Move]:
-        """From a file and an offset on, what one segment takes at most; none: there is no more."""
+        """Return up to one segment's worth of shadowed extents from `place` on, or none at the end."""
         after = InodeNumber(max(0, place[0] - 1))
         while True:
             await trio.lowlevel.checkpoint()
@@ -107,7 +109,7 @@ class Uncovering:
                 return
 
     async def _uncover(self, realm: RealmId, moves: Sequence[Move]) -> None:
-        """What cannot be read keeps nothing else from coming back."""
+        """Restore these extents, skipping any that cannot be read."""
         state, default = self.metadata.state, self.segments.protection
         seen, at = state.volume.changed, 0
         wanted = strongest((effective(state, number, default) for number in {one.number for one in moves}), default)
@@ -124,13 +126,16 @@ class Uncovering:
         named = partial(self.segments.in_flight.discard, segment.id)
         done = await self.metadata.perform(Uncover(realm, seen, segment, tuple(pieces)), named)
         for number in sorted({inode.number for inode in done.inodes}):
-            _log.warning("a write to inode %d never came from its lost home: what stood there before is back", number)
+            _log.warning(
+                "a write to inode %d never arrived from the lost primary region: the previous content was restored",
+                number,
+            )
 
     async def _read(self, extent: Extent) -> bytes:
-        """Raises SegmentLost."""
+        """Read an extent's data. Raises SegmentLost."""
         if extent.inline:
             return extent.data
         segment = self.metadata.state.find_segment(extent.segment)
         if segment is None:
-            raise SegmentLost("it was written over meanwhile")
+            raise SegmentLost("the extent was overwritten in the meantime")
         return bytes(await self.segments.read(segment, extent.at, extent.length))

@@ -1,4 +1,4 @@
-"""Follow all other regions, where our group is led: a task for each that is present and not paused."""
+"""Supervisor of inbound replication on the leader, with one task per active remote region."""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -28,21 +28,21 @@ from dwd.services.regions.stray_keeping import StrayKeeping
 from dwd.services.segments.segments import Segments
 from dwd.services.timing.beats import next_beat
 
-_CONFIRM_S: Final = 1.0  # between two words of what we have seen of active-active realms
-_SETTLE_S: Final = 0.1  # between two commands that forget what is settled: users have the time between
+_CONFIRM_S: Final = 1.0  # interval between confirmations of the active-active changes seen here
+_SETTLE_S: Final = 0.1  # pause between commands that prune stable changes, to leave time for clients
 
 
 @attrs.define(eq=False)
 class _Followed:
     progress: Progress
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
-    turn: trio.CancelScope = attrs.field(factory=trio.CancelScope)  # of what is being done now
+    turn: trio.CancelScope = attrs.field(factory=trio.CancelScope)  # the current pull or resync
 
 
 class Replicating:
-    """One task of the node that leads."""
+    """The leader task that starts and stops replication from each region."""
 
-    def __init__(  # noqa: PLR0913, PLR0917 - the services of a node, and two settings
+    def __init__(  # noqa: PLR0913, PLR0917  # a node's services and two settings
         self,
         metadata: Metadata,
         segments: Segments,
@@ -53,11 +53,11 @@ class Replicating:
         rate: Callable[[RegionId], int],
         target_s: float,
     ) -> None:
-        """`keeping` saves what is here and is not that region's, before a whole sync takes its place.
+        """Initialize the supervisor.
 
-        `descend`: find what such a sync is to speak of.
-        `rate`: bytes a second that may come from a region now; 0: no bound.
-        `target_s`: within which changes are to come.
+        `keeping` preserves divergent local files before a full resync overwrites them, and `descend` determines the
+        scope of that resync. `rate` returns a region's current inbound limit in bytes per second (0: unlimited).
+        `target_s` is the replication lag target.
         """
         self._rate = rate
         self._target_s = target_s
@@ -72,24 +72,24 @@ class Replicating:
         self._changed = trio.Event()
 
     def changed(self) -> None:
-        """The table of regions says something else."""
+        """Signal that the region table has changed."""
         self._changed.set()
 
     @property
     def progress(self) -> Mapping[RegionId, Progress]:
-        """How it goes with each; empty where the group is not led."""
+        """The replication progress of each region. Empty except on the leader."""
         return {region: one.progress for region, one in self._followed.items()}
 
     def sync(self, region: RegionId) -> None:
-        """Have a whole sync of a region, which brings what was found to differ. Raises NothingToDo: it is paused."""
+        """Start a full resync from a region to repair known differences. Raises NothingToDo if it is paused."""
         followed = self._followed.get(region)
         if followed is None:
-            raise NothingToDo("that region is not followed now: `dwd region resume` lets it go on")
+            raise NothingToDo("replication from that region is not running: run `dwd region resume` to continue")
         followed.progress.whole = True
         followed.turn.cancel()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Replicate from all active regions until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._confirm)
@@ -112,7 +112,7 @@ class Replicating:
             self._followed.clear()
 
     async def _confirm(self) -> None:
-        """Others remember what we may not have seen: say so when we change nothing ourselves."""
+        """Confirm received changes while there are no local writes, so that other regions can prune them."""
         while True:
             await next_beat(_CONFIRM_S)
             if merging.owes_word(self._metadata.state):
@@ -120,7 +120,10 @@ class Replicating:
                     await self._metadata.perform(Confirm())
 
     async def _merge_by_name(self) -> None:
-        """As soon as there is an active-active realm and all nodes can: an older one would write other rows."""
+        """Enable merging by name once an active-active realm exists and all nodes support it.
+
+        An older node would write different rows.
+        """
         state = self._metadata.state
         while not merge_rows.is_by_name(state):
             await next_beat(_CONFIRM_S)
@@ -129,7 +132,7 @@ class Replicating:
                     await self._metadata.perform(MergeByName())
 
     async def _settle(self) -> None:
-        """A word of another region lets only so many changes be forgotten: after a backlog, more are settled."""
+        """Prune causally stable changes. Each confirmation prunes a limited number, so a backlog leaves more."""
         state = self._metadata.state
         while True:
             await next_beat(_CONFIRM_S)

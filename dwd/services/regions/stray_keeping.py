@@ -1,8 +1,8 @@
-"""Keep what this region had changed, and the new home of its realm never had, before a whole sync takes its place.
+"""Export of divergent local changes before a full resync overwrites them.
 
-Rules: nothing is overwritten before its bytes are in plain files, durably. One realm, one taking over: one folder.
-So it is with files that a comparison has found to differ, for the home may be the one that is wrong; and with
-those of which the new home turns out to miss bytes.
+These are changes that the realm's new primary never received. Nothing is overwritten until its data is durable in plain
+files. Each takeover of a realm gets one directory. The same applies to files that a comparison found to differ, because
+the primary may be the side that is wrong, and to files for which the new primary is missing data.
 """
 
 import logging
@@ -34,39 +34,41 @@ from dwd.services.files.reading import FileReader
 from dwd.services.metadata.snapshots import Snapshots
 
 _log = logging.getLogger("dwd")
-_INCOMPLETE: Final = b"/(incomplete)"  # the folder of copies in which zeros stand for bytes that never came here
-_LIKE_OURS: Final = re.compile(rb"/\(+(incomplete\)|too long )")  # that folder, and those that KeptFiles makes
+_INCOMPLETE: Final = b"/(incomplete)"  # directory for copies in which zeros replace data that never arrived
+_LIKE_OURS: Final = re.compile(rb"/\(+(incomplete\)|too long )")  # reserved: that directory and those of KeptFiles
 _PIECE_BYTES: Final = 4 * MIB
-_NOTES_MAX: Final = 100_000  # lines; the last says that there was more
-_HEADING: Final = "# What had changed here, as it was in the end; below each directory all names that it had then."
-_DIFFERING_BYTES_MAX: Final = 1024 * MIB  # refuse: the data folder has the log and the state, too
+_NOTES_MAX: Final = 100_000  # lines; the last one notes any truncation
+_HEADING: Final = (
+    "# Final state of everything that was changed in this region. Each directory is followed by its entries."
+)
+_DIFFERING_BYTES_MAX: Final = 1024 * MIB  # refuse: the data directory also holds the log and the state store
 
 
 class KeptFiles(Protocol):
-    """Plain files of this node. All block, and raise StoreFailed."""
+    """Storage for exported files on this node. All methods block and may raise StoreFailed."""
 
     def has(self, name: str) -> bool:
-        """Whether that folder is there, whole."""
+        """Return whether a complete export directory with this name exists."""
 
     def begin(self, name: str) -> None:
-        """A new folder, in the place of one that was broken off."""
+        """Create an export directory, replacing an incomplete one."""
 
     def append(self, name: str, path: bytes, offset: int, content: bytes) -> None:
-        """Add bytes to a file of it; from its end up to `offset` is a hole."""
+        """Append data to an exported file, leaving a hole between its current end and `offset`."""
 
     def note(self, name: str, text: str) -> None:
-        """Write down beside it what its files do not show."""
+        """Write a notes file next to the directory, for changes that its files do not show."""
 
     def link(self, name: str, path: bytes, target: bytes) -> None:
-        """Add a symbolic link to it."""
+        """Add a symbolic link to the directory."""
 
     def finish(self, name: str) -> None:
-        """It is complete."""
+        """Mark the directory as complete."""
 
 
 @attrs.frozen
 class StrayKeeping:
-    """On every node; the leader does it."""
+    """The exporter of divergent files. It exists on every node but runs on the leader."""
 
     snapshots: Snapshots
     reader: FileReader
@@ -74,30 +76,33 @@ class StrayKeeping:
     files: KeptFiles
 
     async def keep(self, region: RegionId) -> None:
-        """All that the realms of that region have here and not there. Raises StoreFailed, SegmentLost."""
+        """Export the divergent changes in all realms of a primary region. Raises StoreFailed or SegmentLost."""
         for realm in list(region_rows.realms(self.state).values()):
             if realm.home == region and realm.stray is not None:
                 await self._keep(realm)
 
     async def keep_differing(self, region: RegionId, numbers: Collection[InodeNumber]) -> None:
-        """Before that home's take their place. Raises NoSpace, StoreFailed, SegmentLost, NamespaceRefusal."""
+        """Export files that differ from the primary before they are overwritten.
+
+        Raises NoSpace, StoreFailed, SegmentLost or NamespaceRefusal.
+        """
         found = await self.snapshots.ask(lambda state, _: _files(state, numbers))
         if (size := sum(inode.size for _, inode in found)) > _DIFFERING_BYTES_MAX:
-            raise NoSpace(f"{size // MIB} MiB are too many to keep in `unshipped`")
+            raise NoSpace(f"{size // MIB} MiB is too much to keep in `unshipped`")
         await self._keep_once(found, region)
 
     async def keep_overlaid(self, region: RegionId, numbers: Collection[InodeNumber]) -> None:
-        """Before bytes that a new home misses take the place of ours: however large, as strays. Raises as keep()."""
+        """Export files of any size before a new primary's missing ranges overwrite them. Raises as `keep()`."""
         await self._keep_once(await self.snapshots.ask(lambda state, _: _files(state, numbers)), region)
 
     async def _keep_once(self, found: Sequence[tuple[bytes, Inode]], region: RegionId) -> None:
         versions = b" ".join(b"%d:%d" % (inode.number, inode.changed) for _, inode in found)
-        name = f"region-{region}-differed-{blake3(versions).hexdigest(8)}"  # the same files are kept once
+        name = f"region-{region}-differed-{blake3(versions).hexdigest(8)}"  # deduplicates identical exports
         if found and not await trio.to_thread.run_sync(self.files.has, name):
             await self._fill(name, found, region)
 
     async def _keep(self, realm: RealmRecord) -> None:
-        name = f"realm-{realm.id}-epoch-{realm.epoch}-region-{realm.home}"  # two may have taken over at one epoch
+        name = f"realm-{realm.id}-epoch-{realm.epoch}-region-{realm.home}"  # two regions may claim the same epoch
         if await trio.to_thread.run_sync(self.files.has, name):
             return
         found, notes = await self.snapshots.ask(lambda state, _: (_strays(state, realm.id), _notes(state, realm.id)))
@@ -112,7 +117,7 @@ class StrayKeeping:
             place = _apart(path)
             await self._copy(name, _INCOMPLETE + place if has_missing(self.state, inode.number) else place, inode)
         await trio.to_thread.run_sync(self.files.finish, name)
-        _log.warning("%d files that region %d does not have are kept in unshipped/%s", len(found), home, name)
+        _log.warning("%d files that region %d does not have were saved in unshipped/%s", len(found), home, name)
 
     async def _copy(self, name: str, path: bytes, inode: Inode) -> None:
         if inode.is_symlink:
@@ -127,12 +132,12 @@ class StrayKeeping:
 
 
 def _apart(path: bytes) -> bytes:
-    """With one more bracket, if it is called as something of ours: other files would be written through a link."""
+    """Escape a reserved name with an extra parenthesis, so that no file is written through a symlink."""
     return b"/(" + path[1:] if _LIKE_OURS.match(path) else path
 
 
 def _next_run(state: State, number: InodeNumber, offset: int) -> range:
-    """The next bytes of a file without a hole between them, a piece or so; empty: there are no more."""
+    """Return a file's next contiguous data range, up to about _PIECE_BYTES long, or an empty one at the end."""
     run = range(0)
     for start, extent in extents_within(state, number, offset, FILE_BYTES_MAX):
         if run and (start != run.stop or len(run) >= _PIECE_BYTES):
@@ -142,14 +147,14 @@ def _next_run(state: State, number: InodeNumber, offset: int) -> range:
 
 
 def _notes(state: State, number: RealmId) -> str:
-    """What copies of files do not show: removals, other names, modes and owners. Empty: we have changed nothing."""
+    """Describe what file copies do not show: removals, renames, modes and owners. Empty if nothing changed."""
     realm = region_rows.realms(state).get(number)
     if realm is None or not realm.strays_are_ours:
         return ""
     changed = {one.number: one for one in islice(changed_since(state, realm), _NOTES_MAX + 1)}
     lines = list(islice(_lines(state, changed), _NOTES_MAX + 1))
     if len(lines) > _NOTES_MAX:
-        lines[-1] = "# There was more."
+        lines[-1] = "# The list is truncated."
     return "\n".join((_HEADING, *lines, "")) if lines else ""
 
 
@@ -168,7 +173,7 @@ def _strays(state: State, number: RealmId) -> Sequence[tuple[bytes, Inode]]:
 
 
 def _files(state: State, numbers: Collection[InodeNumber]) -> Sequence[tuple[bytes, Inode]]:
-    """Those that are no directories. The name of one may be what is missing."""
+    """Return the paths and inodes of the non-directories. A file whose name is missing gets a placeholder."""
     files = [one for one in map(state.find_inode, sorted(numbers)) if one and one.links and not one.is_directory]
     named = paths(state, [one.number for one in files])
     return [(named.get(one.number, b"/inode %d" % one.number), one) for one in files]

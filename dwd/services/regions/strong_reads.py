@@ -1,8 +1,9 @@
-"""Reads at level Strong: none misses what was acknowledged, and none shows what a later one could miss (ADR 25).
+"""Linearizable reads across regions, for realms at level Strong (ADR 25).
 
-Rules: before a read, whoever takes the realm's changes is asked. It answers when all regions that count have all that
-it had of it, and those with data have said since that it is the home. If more than that is in the state when the read
-has been made, it is asked once more before the answer is given. Reads that wait share the next question.
+A read sees every acknowledged write, and shows nothing that a later read could miss. Before a read, each region that
+accepts writes to the realm is queried. It replies once all active regions have all its changes to the realm and the
+data regions have confirmed that it is still the primary. If the local state has advanced beyond that point when the
+read completes, another round runs before the result is returned. Waiting reads share the next round.
 """
 
 from collections import defaultdict
@@ -27,29 +28,29 @@ from dwd.services.regions.region_levels import WAIT_S_MAX, Levels
 from dwd.services.timing.delays import DELAYS
 from dwd.wire.region_messages import ConfirmRead, ReadConfirmed
 
-_AGAIN_S: Final = 0.2  # after a region has not answered, or knew another home
+_AGAIN_S: Final = 0.2  # retry delay after a timeout or a disagreement about the primary
 
 
 @attrs.frozen
 class _Confirmed:
-    """What all regions that count have of a realm."""
+    """The changes to a realm that all active regions are confirmed to have."""
 
     question: ConfirmRead
-    upto: Mapping[RegionId, LogIndex]  # of the outbox of each that takes its changes
+    upto: Mapping[RegionId, LogIndex]  # outbox index of each region that accepts writes
 
 
 @attrs.define(eq=False)
 class _Rounds:
-    """The questions about one realm: one is under way at a time."""
+    """The confirmation rounds of one realm. Only one runs at a time."""
 
     turn: trio.Lock = attrs.field(factory=trio.Lock)
-    begun: int = 0  # the moment at which the last one began that was answered
+    begun: int = 0  # logical start time of the last successful round
     confirmed: _Confirmed | None = None
-    problem: str = ""  # why the last was not
+    problem: str = ""  # why the last round failed
 
 
 class StrongReads:
-    """On every node, for its mounts and for other regions."""
+    """The Strong read service, which each node runs for its mounts and for remote regions."""
 
     def __init__(self, metadata: Metadata, calls: RegionCalls, levels: Levels) -> None:
         self._metadata = metadata
@@ -63,7 +64,7 @@ class StrongReads:
         return region_rows.realms(self._metadata.state)
 
     def realm_of(self, number: InodeNumber) -> RealmId | None:
-        """The realm of an inode, if that is of level Strong. Asked for each query."""
+        """Return the inode's realm if it is at level Strong, otherwise None. Called for each query."""
         state = self._metadata.state
         if not state.volume.region or all(one.level is not GeoLevel.STRONG for one in self._realms.values()):
             return None
@@ -75,7 +76,7 @@ class StrongReads:
 
     @asynccontextmanager
     async def reading(self, realm: RealmId) -> AsyncIterator[None]:
-        """What is read from the state within this may be told after it. Raises Unreachable: that is not known."""
+        """Guard a read, whose result may be returned after the block exits. Raises Unreachable if unconfirmed."""
         deadline = trio.current_time() + WAIT_S_MAX
         before = await self._confirmed(realm, deadline)
         yield
@@ -83,16 +84,16 @@ class StrongReads:
             return
         after = await self._confirmed(realm, deadline)
         if after is not None and after.question != before.question:
-            raise Unreachable("another region has become its home while it was read: read it again")
+            raise Unreachable("the primary region changed during the read: read again")
 
     def _is_all(self, confirmed: _Confirmed) -> bool:
-        """Whether the state has no more of the realm than that."""
+        """Return whether the local state has no changes to the realm beyond the confirmed ones."""
         realm = self._realms[confirmed.question.realm]
         is_within = all(self._position(one) <= confirmed.upto.get(one, -1) for one in self._writers(realm))
         return is_within and self._stands(confirmed)
 
     def _stands(self, confirmed: _Confirmed | None) -> bool:
-        """Whether the state is still a moment of the home that has answered."""
+        """Return whether the local state is still a consistent copy of the primary that confirmed the read."""
         if confirmed is None:
             return False
         realm = self._realms[confirmed.question.realm]
@@ -107,16 +108,16 @@ class StrongReads:
         return realm.stray is not None or region_rows.is_copied(self._metadata.state, realm)
 
     def _writers(self, realm: RealmRecord) -> list[RegionId]:
-        """The regions that take its changes."""
+        """Return the regions that accept writes to the realm."""
         return [realm.home] if realm.mode is RealmMode.HOME else self._with_data()
 
     def _with_data(self) -> list[RegionId]:
-        """The regions that count, but for witnesses: those become no home, and may never have heard of a realm."""
+        """Return the active data regions. Witnesses never become primary and may not know the realm."""
         every = region_rows.regions(self._metadata.state)
         return [one.id for one in every if one.standing is RegionStanding.ACTIVE and not one.witness]
 
     async def _confirmed(self, realm: RealmId, deadline: float) -> _Confirmed | None:
-        """By a question that begins after now; None: its level was lowered meanwhile. Raises Unreachable."""
+        """Wait for a round that starts after this call. Return None if the level was lowered. Raises Unreachable."""
         rounds, came = self._rounds[realm], next(self._moments)
         with trio.move_on_at(deadline), DELAYS.during("region", self._name(self._realms[realm].home)):
             async with rounds.turn:
@@ -126,18 +127,19 @@ class StrongReads:
                     await self._try(realm, rounds)
                 return rounds.confirmed
         raise Unreachable(
-            f"at level strong a read needs every region ({rounds.problem or 'one does not answer'}); `dwd region ls` "
-            "at the home says which is away, and `dwd region pause` there lets the others go on"
+            f"at level strong a read needs every region ({rounds.problem or 'one is not responding'}); in the "
+            "primary region, `dwd region ls` shows which one is offline, and `dwd region pause` lets the others "
+            "continue"
         )
 
     async def _try(self, realm: RealmId, rounds: _Rounds) -> None:
         begun = next(self._moments)
         try:
             rounds.confirmed = await self._round(self._realms[realm])
-        except ProtocolMismatch as mismatch:  # it does not pass while a read waits
+        except ProtocolMismatch as mismatch:  # retrying would not help
             raise Unreachable(
-                f"at level strong a read needs every region, and one is too old ({mismatch}); until then a lower "
-                "`dwd geo level` lets reads go on"
+                f"at level strong a read needs every region, and one is too old ({mismatch}); until it is "
+                "upgraded, lower `dwd geo level` to allow reads"
             ) from mismatch
         except DwError as failure:
             rounds.problem = str(failure)
@@ -146,7 +148,7 @@ class StrongReads:
             rounds.begun, rounds.problem = begun, ""
 
     async def _round(self, realm: RealmRecord) -> _Confirmed:
-        """Afterwards this node's state has all that was confirmed. Raises DwError."""
+        """Run one round, after which the local state includes everything confirmed. Raises DwError."""
         question, me = _question(realm), self._metadata.state.volume.region
 
         async def ask(region: RegionId) -> ReadConfirmed:
@@ -155,35 +157,35 @@ class StrongReads:
         upto = await _of_each(self._writers(realm), ask)
         await self._metadata.refresh()
         if self._is_mixture(self._agreed(question)):
-            raise Overloaded("a whole sync of it is under way here")
+            raise Overloaded("the realm is being resynced in this region")
         return _Confirmed(question, upto)
 
     async def _ask(self, question: ConfirmRead, region: RegionId) -> ReadConfirmed:
         reply, _ = await self._calls.ask(region, question, WAIT_S_MAX)
         if not isinstance(reply, ReadConfirmed):
-            raise BadRequest(f"region {region} answers {type(reply).__name__}")
+            raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
         return reply
 
     async def confirm(self, sender: RegionId, question: ConfirmRead) -> ReadConfirmed:
-        """Somebody reads: a region that takes no changes of the realm only agrees on its home.
+        """Confirm a read. A region that accepts no writes to the realm only confirms its primary.
 
-        Raises Overloaded: another home is known here; Unreachable: a region that counts is away.
+        Raises Overloaded if this region knows a different primary, or Unreachable if an active region is offline.
         """
         await self._metadata.refresh()
         realm, state = self._agreed(question), self._metadata.state
         if not is_changed_here(state, realm):
             return ReadConfirmed(LogIndex(0))
         upto, last = LogIndex(state.volume.changed), self._levels.last_of(realm)
-        if realm.mode is RealmMode.HOME:  # any other may have taken our place; who asks has said that it has not
+        if realm.mode is RealmMode.HOME:  # any region but the sender may have taken over
             await _of_each(set(self._with_data()) - {sender, realm.home}, partial(self._ask, question))
         await self._levels.kept(realm, last)
         return ReadConfirmed(upto)
 
     def _agreed(self, question: ConfirmRead) -> RealmRecord:
-        """The realm that is asked about. Raises Overloaded: one of the two has yet to hear of its latest home."""
+        """Return the realm in question. Raises Overloaded if the two regions disagree about its primary."""
         realm = self._realms.get(question.realm)
         if realm is None or _question(realm) != question:
-            raise Overloaded("the regions do not agree yet on which of them is its home")
+            raise Overloaded("the regions do not yet agree on the realm's primary")
         return realm
 
     def _name(self, region: RegionId) -> str:
@@ -198,7 +200,7 @@ def _question(realm: RealmRecord) -> ConfirmRead:
 async def _of_each(
     regions: Iterable[RegionId], ask: Callable[[RegionId], Awaitable[ReadConfirmed]]
 ) -> dict[RegionId, LogIndex]:
-    """Ask all at once. Raises DwError: the first failure."""
+    """Query all regions concurrently. Raises the first DwError."""
     answers: dict[RegionId, LogIndex] = {}
     failures: list[DwError] = []
 

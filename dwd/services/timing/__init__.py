@@ -1,1 +1,1 @@
-"""Moments that tasks share, and how long things take and may take."""
+"""Timeouts, scheduling helpers and latency measurement for trio tasks."""

@@ -1,7 +1,8 @@
-"""A time limit for others, which does not run while this process stands still.
+"""A timeout that does not advance while this process is suspended.
 
-A process that was stopped, frozen with its container, or moved with its machine wakes with all its deadlines past, and
-its threads stood still with it. To blame the bricks then would weaken what is being written, and fail reads.
+A process that was stopped, frozen with its container or migrated with its VM wakes up with all deadlines expired,
+although its threads were suspended too. Blaming the bricks in that case would reduce the redundancy of writes and fail
+reads.
 """
 
 from collections.abc import AsyncIterator
@@ -11,12 +12,12 @@ from typing import Final
 import attrs
 import trio
 
-_STEP_S: Final = 0.25  # a standstill of any length counts for so much
+_STEP_S: Final = 0.25  # a suspension of any length counts as one step
 
 
 @attrs.define(eq=False)
 class Allowance:
-    """`seconds` may be changed; that takes effect within a step."""
+    """A running timeout. A change to `seconds` takes effect within one step."""
 
     seconds: float
     scope: trio.CancelScope
@@ -25,7 +26,10 @@ class Allowance:
 
 @asynccontextmanager
 async def allowing(seconds: float, *, shield: bool = False) -> AsyncIterator[Allowance]:
-    """As trio.move_on_after, in seconds in which the loop ran. It is a nursery: what the body raises is in a group."""
+    """Cancel the block after `seconds` of event loop running time, like `trio.move_on_after`.
+
+    The block runs in a nursery, so its exceptions are wrapped in an exception group.
+    """
     with trio.CancelScope(shield=shield):
         allowance = Allowance(seconds, trio.CancelScope())
         async with trio.open_nursery() as nursery:

@@ -1,6 +1,6 @@
-"""Moments that all who look at something now and then have in common: an idle process wakes once for all of them.
+"""Aligned ticks for periodic tasks, so that an idle process wakes once for all of them.
 
-A wake costs about a tenth of a millisecond, whatever is done in it (docs/PERFORMANCE.md).
+Each wakeup costs about 0.1 ms, regardless of the work done.
 """
 
 import trio
@@ -9,17 +9,17 @@ from dwd.services.timing.delays import DELAYS
 
 
 def beat_after(now: float, period_s: float) -> float:
-    """The next moment whose time is a multiple of the period, by the clock that `now` is of; behind `now`."""
+    """Return the first multiple of `period_s` that is strictly after `now`."""
     return (now // period_s + 1) * period_s
 
 
 async def next_beat(period_s: float) -> None:
-    """Sleep until the next multiple of the period: for so long, and the first time for less."""
+    """Sleep until the next multiple of `period_s`."""
     due = beat_after(trio.current_time(), period_s)
     await trio.sleep_until(due)
-    DELAYS.note("loop", trio.current_time() - due)  # whoever asked for something meanwhile has waited as well
+    DELAYS.note("loop", trio.current_time() - due)  # any lateness also delayed requests
 
 
 def until_next_beat(period_s: float) -> trio.CancelScope:
-    """What is within this is given up at the next multiple of the period."""
+    """Return a cancel scope that expires at the next multiple of `period_s`."""
     return trio.move_on_at(beat_after(trio.current_time(), period_s))

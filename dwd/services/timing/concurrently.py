@@ -1,4 +1,4 @@
-"""A bounded number of tasks over a list of things to do."""
+"""Concurrent iteration with a limited number of tasks."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
@@ -9,7 +9,7 @@ _T = TypeVar("_T")
 
 
 async def for_each(things: Iterable[_T], at_once: int, perform: Callable[[_T], Awaitable[None]]) -> None:
-    """Perform each, so many at a time, begun in order."""
+    """Call `perform` on each item, starting in order, with at most `at_once` calls running."""
     waiting = iter(things)
 
     async def work() -> None:

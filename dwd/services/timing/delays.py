@@ -1,8 +1,7 @@
-"""What kept this process waiting lately: what `dwfs why-slow` finds the guilty part of a node by.
+"""Record of recent delays in this process, which `dwfs why-slow` uses to find the slow component.
 
-Rules: one process is one node, so there is one of these. Whatever is quicker than DELAY_S_MIN leaves nothing behind; of
-the rest the last DELAYS_MAX of each place are kept. What still lasts is told, too: a disk that hangs is to be
-named.
+A process is one node, so there is a single global instance. Delays shorter than DELAY_S_MIN are ignored, and the last
+DELAYS_MAX are kept for each place. Delays still in progress are reported too, so that a hung disk can be identified.
 """
 
 from collections import deque
@@ -14,27 +13,27 @@ from typing import Final, Self
 from dwd.wire.reports_delays import PLACES, Delay, Place
 
 DELAY_S_MIN: Final = 0.005
-DELAYS_MAX: Final = 2048  # of a place, 0.3 MiB; the oldest go
+DELAYS_MAX: Final = 2048  # per place, about 0.3 MiB; the oldest are dropped
 
 
 class Delays:
-    """Any thread may tell, and ask. Times are of the clock that all processes of a machine share."""
+    """A thread-safe record of delays. Times are on the system-wide monotonic clock."""
 
     def __init__(self) -> None:
         self._ended: Final[dict[Place, deque[Delay]]] = {place: deque(maxlen=DELAYS_MAX) for place in PLACES}
         self._lasting: dict[Delaying, float] = {}
 
     def note(self, place: Place, seconds: float, subject: str = "") -> None:
-        """Something took so long, and ends now."""
+        """Record a delay of `seconds` that ends now."""
         if seconds >= DELAY_S_MIN:
             self._ended[place].append(Delay(place=place, subject=subject, ended=monotonic(), seconds=seconds))
 
     def during(self, place: Place, subject: str = "") -> "Delaying":
-        """Something that may take long, and is done within this."""
+        """Return a context manager that records the duration of its block as a delay."""
         return Delaying(self, place, subject)
 
     def since(self, moment: float) -> Sequence[Delay]:
-        """All that ended behind a moment, and what lasts; of each place the oldest first."""
+        """Return the delays that ended after `moment`, oldest first for each place, and those in progress."""
         now = monotonic()
         ended = [delay for kept in self._ended.values() for delay in kept.copy() if delay.ended > moment]
         lasting = (
@@ -45,20 +44,20 @@ class Delays:
 
     @property
     def complete_since(self) -> float:
-        """What ended behind this is known; before it, some of it has gone."""
+        """The time after which the record is complete. Earlier delays may have been dropped."""
         return max((kept[0].ended for kept in self._ended.values() if len(kept) == DELAYS_MAX), default=0.0)
 
     def begin(self, one: "Delaying") -> None:
-        """It lasts from now on."""
+        """Mark a delay as in progress."""
         self._lasting[one] = monotonic()
 
     def end(self, one: "Delaying") -> None:
-        """It is over."""
+        """Mark a delay as finished and record it."""
         self.note(one.place, monotonic() - self._lasting.pop(one), one.subject)
 
 
 class Delaying:
-    """A stretch of code that others wait for: 1 µs beside a disk or another node."""
+    """A context manager that times a wait for a disk or another node. Its overhead is about 1 µs."""
 
     __slots__ = ("_delays", "place", "subject")
 

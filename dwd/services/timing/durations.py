@@ -1,4 +1,4 @@
-"""How long something took, time and again: what a histogram of the page of metrics is read from."""
+"""Latency histograms for the metrics endpoint."""
 
 import threading
 from bisect import bisect_left
@@ -7,7 +7,7 @@ from dwd.wire.metric import SECONDS_BOUNDS, Distribution
 
 
 class Durations:
-    """Any thread may add; whoever reads waits for nobody, and may miss one that is being added."""
+    """A histogram of durations. Any thread may add; readers do not lock and may miss a concurrent sample."""
 
     def __init__(self) -> None:
         self._counts = [0] * (len(SECONDS_BOUNDS) + 1)
@@ -15,11 +15,11 @@ class Durations:
         self._adding = threading.Lock()
 
     def add(self, seconds: float) -> None:
-        """Once more."""
+        """Add a sample."""
         with self._adding:
             self._counts[bisect_left(SECONDS_BOUNDS, seconds)] += 1
             self._seconds += seconds
 
     def read(self) -> Distribution:
-        """All until now."""
+        """Return the distribution of all samples so far."""
         return Distribution(tuple(self._counts), self._seconds)

@@ -1,7 +1,7 @@
-"""What must not be left half done is finished though whoever asked for it gives up, but not for ever.
+"""Time-limited shielding from cancellation, for work that should not be left half done.
 
-A change may wait for a cluster that decides nothing: then a daemon that stops must not wait for it. What is cut off so
-is in order again after the next start, as after a power cut.
+A change may be waiting for a cluster without a quorum, and that must not block the daemon's shutdown. Work that is cut
+off is recovered at the next start, as after a power failure.
 """
 
 from collections.abc import AsyncIterator
@@ -17,7 +17,7 @@ FINISH_S_MAX: Final = 5.0
 
 @asynccontextmanager
 async def finishing() -> AsyncIterator[None]:
-    """Cancelled from outside, the body has this much longer. What it raises of ours gets out as it is."""
+    """Let the block run for up to FINISH_S_MAX after an outside cancellation. A DwError is raised unwrapped."""
     failures: list[DwError] = []
     async with trio.open_nursery() as nursery:
         with trio.CancelScope(shield=True) as scope:

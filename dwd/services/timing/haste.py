@@ -1,47 +1,48 @@
-"""Work that only wins room back gives way to programs that wait for syncs: each of theirs waits behind a piece of it.
+"""I/O priority: space reclamation yields to applications that wait for syncs, which it would delay.
 
-Rules: not for ever: what has given way for _GIVEN_S_MAX goes on at its own speed until it has nothing left to do. So
-a burst of transactions has the node to itself, and under a load that lasts this work is so much later, and no slower.
+Yielding is limited. After yielding for _GIVEN_S_MAX in total, the work runs at its normal speed until it has caught up.
+A burst of transactions thus has the node to itself, while sustained load delays this work by that time but does not
+slow it.
 """
 
 from typing import Final
 
 import trio
 
-_RECENT_S: Final = 0.1  # a program that syncs more rarely loses little
+_RECENT_S: Final = 0.1  # an application that syncs less often loses little
 _GIVEN_S_MAX: Final = 20.0
 
 
 class Haste:
-    """Whether programs wait for syncs these moments."""
+    """An indicator of whether applications are currently waiting for syncs."""
 
     def __init__(self) -> None:
         self._until = float("-inf")
 
     def note(self) -> None:
-        """One does."""
+        """Record that an application is waiting for a sync."""
         self._until = trio.current_time() + _RECENT_S
 
     @property
     def lasts(self) -> bool:
-        """Whether one has just now."""
+        """Whether an application has waited for a sync recently."""
         return trio.current_time() < self._until
 
 
 class Courtesy:
-    """Of one kind of work."""
+    """The yield budget of one kind of background work."""
 
     def __init__(self, haste: Haste) -> None:
         self._haste = haste
         self._given_s = 0.0
 
     def gives_way(self, seconds: float) -> bool:
-        """Whether to do nothing for so long."""
+        """Return whether the work should pause for `seconds`, and charge the pause to the budget."""
         if self._given_s >= _GIVEN_S_MAX or not self._haste.lasts:
             return False
         self._given_s += seconds
         return True
 
     def caught_up(self) -> None:
-        """Nothing is left to do."""
+        """Reset the budget, because no work is left."""
         self._given_s = 0.0

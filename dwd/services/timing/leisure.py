@@ -1,7 +1,7 @@
-"""Long computations in the event loop, done in pieces: all of them together leave it half of its time.
+"""Time slicing for long computations in the event loop. Together they use at most half of its time.
 
-A checkpoint alone lets others have a turn, but each of their operations takes several, and waits for a piece at each. A
-leader that planned over 100,000 segments on a busy machine answered too late to keep the lead.
+A checkpoint alone is not enough, because another task's operation takes several turns and waits for one slice at each.
+Without pauses, a leader planning over 100,000 segments on a busy machine can respond too slowly to keep its leadership.
 """
 
 from time import thread_time
@@ -9,18 +9,18 @@ from typing import Final
 
 import trio
 
-_PIECE_S: Final = 0.005  # of the processor, until it is worth to rest: a rest wakes the process
-_REST_S_MAX: Final = 0.05  # who waits for disks between two pieces is charged with what others compute meanwhile
+_PIECE_S: Final = 0.005  # CPU time after which a pause is worth its wakeup
+_REST_S_MAX: Final = 0.05  # cap, because a task that awaits I/O between slices is charged for other tasks' CPU time
 
 
 class Turns:
-    """Who computes when, in one event loop."""
+    """The schedule of computation slices in one event loop."""
 
     def __init__(self) -> None:
         self._free_at = 0.0
 
     def after(self, now: float, worked: float) -> float:
-        """When the next piece may begin, if the last took so long. It is taken to last as long."""
+        """Return when the next slice may start, assuming that it takes `worked` seconds like the last one."""
         begin = max(now, self._free_at) + worked
         self._free_at = begin + worked
         return begin
@@ -30,7 +30,7 @@ _TURNS: Final = trio.lowlevel.RunVar[Turns]("turns")
 
 
 class Leisure:
-    """One computation. It begins when this is made."""
+    """One time-sliced computation. Its first slice starts on construction."""
 
     def __init__(self) -> None:
         try:
@@ -39,10 +39,10 @@ class Leisure:
             self._turns = Turns()
             _TURNS.set(self._turns)
         self._worked = 0.0
-        self._since = thread_time()  # not the clock: on a busy machine a piece takes long, and so would the rest
+        self._since = thread_time()  # CPU time: wall time would inflate pauses on a busy machine
 
     async def rest(self) -> None:
-        """A piece is done: let others go on."""
+        """End a slice and let other tasks run."""
         self._worked += thread_time() - self._since
         if self._worked < _PIECE_S:
             await trio.lowlevel.checkpoint()

@@ -1,7 +1,8 @@
-"""How long an operator's work is waited for while the cluster decides nothing: what is stuck is told, with the reason.
+"""Stall timeout for admin commands, which fails them with a reason when the cluster cannot commit.
 
-Rules: work that gets on is never given up, however long it takes: only what has shown no progress for a while, and only
-while there is a reason that lies outside of it. What was asked of the cluster before is not taken back by giving up.
+Work that makes progress is never cancelled, however long it takes. It is cancelled only after a period without
+progress, and only while there is an external cause. Cancellation does not withdraw operations that were already
+proposed.
 """
 
 from collections.abc import Awaitable, Callable
@@ -11,22 +12,25 @@ import trio
 
 from dwd.model.errors import DwError, Unreachable
 
-PATIENCE_S: Final = 15.0  # with STALLED_S less than a caller's own patience: it gets to know why
-STALLED_S: Final = 10.0  # without a leader's word, or an outcome: a new leader is found in 1 to 2
+PATIENCE_S: Final = 15.0  # with STALLED_S, shorter than the client's timeout, so that it learns the reason
+STALLED_S: Final = 10.0  # time without a leader or an outcome; an election takes 1 to 2 s
 _LOOK_S: Final = 0.5
 
 _T = TypeVar("_T")
 
 
 class Patience:
-    """One for each node."""
+    """The stall detector of one node."""
 
     def __init__(self, stalled: Callable[[], str]) -> None:
-        """`stalled` says why nothing is decided at the moment; empty: there is no reason to wait long."""
+        """Initialize the detector. `stalled` returns why the cluster cannot commit, or an empty string."""
         self._stalled = stalled
 
     async def until(self, done: trio.Event, progress: Callable[[], object]) -> str:
-        """Wait for `done`, and return nothing; or why it is in vain. Progress is what `progress` returns changing."""
+        """Wait for `done` and return an empty string, or return the reason for a stall.
+
+        Any change in the value that `progress` returns counts as progress.
+        """
         seen, since = progress(), trio.current_time()
         while True:
             with trio.move_on_after(_LOOK_S):
@@ -40,11 +44,11 @@ class Patience:
                 return why
 
     async def perform(self, work: Callable[[], Awaitable[_T]], progress: Callable[[], object]) -> _T:
-        """Do some work, which is cancelled when waiting for it is in vain.
+        """Run `work`, cancelling it if it stalls.
 
         Raises:
-            Unreachable: it was.
-            DwError: what the work raises.
+            Unreachable: the work stalled.
+            DwError: the work itself failed.
         """
         done = trio.Event()
         results: list[_T] = []
