@@ -1,11 +1,12 @@
-"""Who waits through a descriptor that another process has opened: a program with its output sent to a file, mostly.
+"""Detection of signalled processes blocked on an inherited descriptor, such as redirected output.
 
-The kernel names nobody with such a request. So among the processes that have a signal we look for one whose system
-call is about that file: /proc/PID/syscall has its first argument, a descriptor, and fdinfo what that is.
+The kernel does not identify the caller of such a request. This module searches the processes with a pending signal for
+one whose current system call refers to the file: /proc/PID/syscall gives the first argument, a descriptor, and fdinfo
+resolves it.
 
-Rules: while the process that opened the file waits for it, the request is its own; while somebody without a signal
-waits for it, too, it may be his. Whose system call may not be seen (the mount of a user, where only debuggers may
-trace) waits for the bound, and so does who closes a file by ending.
+A request is not interrupted while the process that opened the file, or any process without a signal, is also blocked on
+the file, because the request may be theirs. A process waits for the full timeout if its system call is not visible (a
+user mount where ptrace is restricted to debuggers), or if it is closing the file on exit.
 """
 
 import re
@@ -21,23 +22,23 @@ from dwfs.procfs import read_process_file
 from dwfs.requesters import gives_up
 
 _PROCESSES_MAX: Final = 20_000
-_THREADS_MAX: Final = 1_000  # of a process
+_THREADS_MAX: Final = 1_000  # per process
 _FILE: Final = re.compile(r"^mnt_id:\s+(\d+)\nino:\s+(\d+)$", re.MULTILINE)  # `ino`: since Linux 5.14
-_DESCRIPTOR: Final = 0xFFFF_FFFF  # of a register
-_WORDS: Final = 9  # of `syscall`: its number, six arguments, two pointers; fewer when the thread is in none
+_DESCRIPTOR: Final = 0xFFFF_FFFF  # mask that extracts a descriptor from a register
+_WORDS: Final = 9  # fields of `syscall`: number, six arguments, two pointers; fewer outside a system call
 
 
 @attrs.frozen
 class Inherited:
-    """A request through a file handle whose opener has no signal."""
+    """A request on a file handle whose opener has no pending signal."""
 
     opener: int
-    number: int  # of the inode
-    silent_s: float  # of the daemon, while it waits
+    number: int  # inode number
+    silent_s: float  # how long the daemon has been unresponsive during the request
 
 
 def given_up(requests: Collection[Inherited], mountpoint: Path) -> set[Inherited]:
-    """Those for which somebody waits who has a signal. It looks at every process: not in the loop."""
+    """Return the requests whose caller has a pending signal. Scans all processes: keep it off the event loop."""
     device = device_of_mount(mountpoint)
     if not device:
         return set()
@@ -62,11 +63,11 @@ def _numbers_in(folder: Path) -> Iterable[int]:
     try:
         return [int(entry.name) for entry in folder.iterdir() if entry.name.isdigit()]
     except OSError:
-        return ()  # it has ended
+        return ()  # the process has exited
 
 
 def _file_of(thread: int) -> tuple[str, int]:
-    """The device and inode that its system call is about; nothing: it is in none, or about no file, or not for us."""
+    """Return the device and inode that a thread's system call refers to, or ("", 0) if none or unknown."""
     try:
         words = read_process_file(thread, "syscall").split()
         if len(words) < _WORDS:

@@ -1,6 +1,6 @@
-"""Whether this process comes late to what is due, and whether it and its daemon get a core when they want one.
+"""Detection of event loop lag in this process, and of CPU starvation in it and its daemon.
 
-Told by what looks twice a second anyway (dwfs.interrupting): two small files of /proc, 30 µs.
+Driven by the existing twice-per-second poll in dwfs.interrupting. A sample reads two small /proc files in 30 µs.
 """
 
 import os
@@ -11,16 +11,16 @@ from typing import Final, TypeAlias
 from dwfs.lately import Lately
 from dwfs.procfs import read_process_file
 
-_STARVED_NS: Final = 50_000_000  # that it waited for a core between two looks; less is no news
+_STARVED_NS: Final = 50_000_000  # run queue wait between two samples; less is insignificant
 
-Turns: TypeAlias = tuple[int, int]  # nanoseconds on a core, and waiting for one, since the process began
+Turns: TypeAlias = tuple[int, int]  # nanoseconds running and waiting for a CPU since the process started
 
 
 class Lateness:
-    """One for each mount."""
+    """The scheduler lag monitor of one mount."""
 
     def __init__(self, lately: Lately, daemon: Callable[[], int], turns: Callable[[int], Turns]) -> None:
-        """`daemon`: its process now; 0: there is none. `turns`: of a process (turns_of)."""
+        """`daemon` returns the daemon's current pid, or 0. `turns` returns a process's CPU times (turns_of)."""
         self._lately = lately
         self._daemon = daemon
         self._turns_of = turns
@@ -28,7 +28,7 @@ class Lateness:
         self._looked = monotonic()
 
     def came(self, late_s: float) -> None:
-        """Something was due so long ago, and is done now."""
+        """Record that a timer fired `late_s` seconds late, and sample the scheduler statistics."""
         self._lately.came_late(late_s)
         now = monotonic()
         before, self._turns = self._turns, {pid: self._turns_of(pid) for pid in (os.getpid(), self._daemon()) if pid}
@@ -38,13 +38,13 @@ class Lateness:
 
 
 def is_starved(before: Turns, now: Turns) -> bool:
-    """Whether a process has since waited for a core for long, and longer than it had one."""
+    """Return whether a process waited significantly for a CPU between two samples, and longer than it ran."""
     ran, waited = now[0] - before[0], now[1] - before[1]
     return waited >= _STARVED_NS and waited > ran
 
 
 def turns_of(pid: int) -> Turns:
-    """Of the process's main thread, which has its loop; nothing where the kernel does not count that."""
+    """Return the run and wait times of a process's main (event loop) thread, or zeros if unavailable."""
     try:
         ran, waited, _ = read_process_file(pid, "schedstat").split()
     except (OSError, ValueError):

@@ -1,10 +1,10 @@
-"""What the kernel says is mounted where, and which process serves it.
+"""The kernel's mount table, and the lock files that identify the process serving each mount.
 
-The process of a mount keeps a lock on a file that is named after its mount point, so that `dwfs
-umount` can wait until everything is flushed: umount(2) itself does not. Each has a file of its own, which takes
-the name from the last one: that may be of a mount that was taken away with --lazy, and is in use for as long as
-it likes. So who unmounts opens the file before, and waits for that one. If something was lost, the process leaves
-a sentence about it in the file.
+A mount process holds a lock on a file named after its mount point, so that `dwfs umount` can wait until all data is
+flushed, which umount(2) does not do. Each process creates its own file and takes over the name, because the previous
+file may belong to a mount that was detached with --lazy and can stay in use indefinitely. The unmounting process
+therefore opens the file before it unmounts, and waits on that file. If data was lost, the mount process leaves a
+message in the file.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ import attrs
 from dwd.model.errors import BadConfig, Refusal
 from dwfs.procfs import read_process_file
 
-TYPES: Final = frozenset({"fuse.dwfs", "fuse"})  # of file systems that may be ours
+TYPES: Final = frozenset({"fuse.dwfs", "fuse"})  # file system types that may be dwfs
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _POLL_S: Final = 0.02
 _USER: Final = re.compile(r"\buser_id=(\d+)")
@@ -31,13 +31,13 @@ _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
 
 
 class NotMounted(Refusal):
-    """There is no mount of ours at a path."""
+    """The path is not a dwfs mount."""
 
     code = "not-mounted"
 
 
 class CannotMount(Refusal):
-    """The mount point or this machine is not fit for a mount."""
+    """The mount point or the machine is unsuitable for mounting."""
 
     code = "cannot-mount"
 
@@ -50,32 +50,33 @@ class MountPoint:
     path: Path
     type: str
     source: str
-    root: Path = Path("/")  # what of the file system lies there: a bind mount may have a folder of it
-    user: int = 0  # who mounted it
+    root: Path = Path("/")  # the mounted subtree; a bind mount may expose a subdirectory
+    user: int = 0  # uid of the mounting user
 
 
 def list_mounts(mountinfo: Path | None = None) -> list[MountPoint]:
-    """All mounts that a process sees, this one unless another's file is named; a later one lies over an earlier one.
+    """Return the mounts in a mountinfo file, by default this process's. Later mounts cover earlier ones.
 
-    The kernel escapes spaces and line ends; what else Python takes for one (CR, U+2028, U+00A0) is part of a name.
+    The kernel escapes spaces and newlines. Other characters that Python treats as separators (CR, U+2028, U+00A0) are
+    part of a name.
     """
     text = (mountinfo or _MOUNTINFO).read_bytes().decode("utf-8", "surrogateescape")
     return [_parse(line) for line in text.split("\n") if line]
 
 
 def find_mount(path: Path) -> MountPoint | None:
-    """What is mounted at a path, which is not looked into: it may be dead."""
+    """Return the topmost mount at a path, or None. The path is not accessed, since the mount may be dead."""
     found = [mount for mount in list_mounts() if mount.path == path]
     return found[-1] if found else None
 
 
 def processes_that_see(device: str) -> list[tuple[int, str]]:
-    """One process, by number and name, of each mount namespace in which a device is mounted; those we may look at."""
+    """Return the pid and name of one process in each visible mount namespace where a device is mounted."""
     found: dict[str, tuple[int, str]] = {}
     for folder in Path("/proc").iterdir():
         if not folder.name.isdigit():
             continue
-        with contextlib.suppress(OSError):  # it has ended, or is another user's
+        with contextlib.suppress(OSError):  # the process has exited or belongs to another user
             namespace = os.readlink(folder / "ns" / "mnt")
             if namespace not in found and any(mount.device == device for mount in list_mounts(folder / "mountinfo")):
                 name = read_process_file(folder.name, "comm").strip()
@@ -84,21 +85,21 @@ def processes_that_see(device: str) -> list[tuple[int, str]]:
 
 
 def check_not_taken(path: Path, mounted: MountPoint | None) -> None:
-    """See that nothing of our kind is mounted there. Raises CannotMount."""
+    """Raise CannotMount if a FUSE file system is already mounted at the path."""
     if mounted is not None and mounted.type.startswith("fuse"):
         raise CannotMount(
-            f"{path} is mounted already ({mounted.type}, {mounted.source}); "
-            f"unmount it first: dwfs umount {shlex.quote(str(path))}"
+            f"{path} is already mounted ({mounted.type}, {mounted.source}); unmount it first: dwfs umount "
+            f"{shlex.quote(str(path))}"
         )
 
 
 def claim(path: Path) -> int:
-    """Keep others from mounting at a free place until the descriptor that this returns is closed.
+    """Reserve an unused mount point until the returned descriptor is closed.
 
-    The lock is on the directory that the mount will cover, so that any user's process finds it.
+    The lock is on the directory that the mount will cover, so that it is visible to processes of all users.
 
     Raises:
-        CannotMount: somebody has mounted there meanwhile, or is about to.
+        CannotMount: another process has mounted there or is about to.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -109,7 +110,9 @@ def claim(path: Path) -> int:
         check_not_taken(path, find_mount(path))
     except BlockingIOError:
         os.close(descriptor)
-        raise CannotMount(f"another process is about to mount at {path}, or has locked it; look again") from None
+        raise CannotMount(
+            f"another process is about to mount at {path} or has locked it; check and try again"
+        ) from None
     except CannotMount:
         os.close(descriptor)
         raise
@@ -117,16 +120,16 @@ def claim(path: Path) -> int:
 
 
 def device_of_mount(path: Path) -> str:
-    """The device number of what is mounted at a path; empty when nothing is."""
+    """Return the device number of the mount at a path, or an empty string if there is none."""
     mount = find_mount(path)
     return mount.device if mount else ""
 
 
 def hold_lock(path: Path) -> IO[bytes]:
-    """Say that this process serves a mount point, for as long as the file is open.
+    """Mark this process as serving a mount point for as long as the returned file is open.
 
     Raises:
-        BadConfig: the lock's folder cannot be made.
+        BadConfig: the lock file or its directory cannot be created.
     """
     lock = _lock_path(path)
     try:
@@ -136,12 +139,12 @@ def hold_lock(path: Path) -> IO[bytes]:
             file = lock.open("xb")
             fcntl.flock(file, fcntl.LOCK_SH)
     except OSError as error:
-        raise BadConfig(f"{lock}: cannot be made: {error.strerror}") from error
+        raise BadConfig(f"{lock}: cannot be created: {error.strerror}") from error
     return file
 
 
 def open_lock(path: Path) -> IO[bytes] | None:
-    """The file of the process that serves a mount point now; None when none says that it does."""
+    """Open the lock file of the process that serves a mount point; return None if there is none."""
     try:
         return _lock_path(path).open("rb")
     except OSError:
@@ -149,7 +152,7 @@ def open_lock(path: Path) -> IO[bytes] | None:
 
 
 def wait_until_free(lock: IO[bytes], path: Path, seconds: float) -> bool:
-    """Wait until the process that holds the lock of a mount point has ended; False if it has not."""
+    """Wait for the process that holds a mount point's lock to exit. Returns False on timeout."""
     deadline = time.monotonic() + seconds
     while True:
         try:
@@ -164,7 +167,7 @@ def wait_until_free(lock: IO[bytes], path: Path, seconds: float) -> bool:
 
 
 def _forget(lock: IO[bytes], path: Path) -> None:
-    """Take the file away, unless the name is that of another mount by now."""
+    """Delete the lock file, unless another mount has taken over its name."""
     with contextlib.suppress(FileNotFoundError), _held(path.parent):
         if os.path.samestat(os.fstat(lock.fileno()), path.stat()):
             path.unlink()
@@ -172,7 +175,7 @@ def _forget(lock: IO[bytes], path: Path) -> None:
 
 @contextlib.contextmanager
 def _held(folder: Path) -> Iterator[None]:
-    """For a moment nobody else changes which file has which name."""
+    """Lock the directory, so that no other process creates or deletes lock files in it."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -192,7 +195,7 @@ def _user_folder() -> Path:
 
 
 def _parse(line: str) -> MountPoint:
-    """Fields up to " - ", then type, source and options."""
+    """Parse a mountinfo line: the fields before " - ", then type, source and options."""
     before, _, after = line.partition(" - ")
     fields, rest = before.split(" "), after.split(" ")
     user = _USER.search(rest[2])

@@ -1,6 +1,6 @@
-"""The pyfuse3 edge: unpack, call the engine, pack. No policy.
+"""The pyfuse3 request handlers: decode, call the engine, encode. They contain no policy.
 
-The kernel checks permissions (default_permissions), so nothing here does; `access` is never asked.
+The kernel checks permissions (default_permissions), so the handlers do not, and `access` is never called.
 """
 # ruff: noqa: ARG002  the signatures are pyfuse3's
 
@@ -31,12 +31,12 @@ from dwfs.errno_map import answering
 from dwfs.metering import Traffic
 from dwfs.procfs import supplementary_groups
 
-_BLOCK_BYTES: Final = 4 * KIB  # of statfs
+_BLOCK_BYTES: Final = 4 * KIB  # block size reported by statfs
 _FIELDS: Final = attrgetter(*(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime")))
 _PREFERRED_BYTES: Final = 512 * KIB  # st_blksize of a file: what cp reads and writes at a time
 _LISTED_BYTES: Final = 4 * KIB  # st_blksize of a directory: see _entry
-_ALL_PERMISSIONS: Final = 0o777  # a symbolic link has them all; a umask takes none but these
-_RENAME_WHITEOUT: Final = 4  # of renameat2(2), which pyfuse3 has no name for
+_ALL_PERMISSIONS: Final = 0o777  # the mode of a symbolic link, and the only bits that a umask clears
+_RENAME_WHITEOUT: Final = 4  # renameat2(2) flag that pyfuse3 does not define
 _RENAME_FLAGS: Final = pyfuse3.RENAME_EXCHANGE | pyfuse3.RENAME_NOREPLACE | _RENAME_WHITEOUT
 
 _TIME_MIN: Final = -(1 << 63)
@@ -44,7 +44,7 @@ _TIME_MAX: Final = (1 << 63) - 1
 
 
 class Operations(pyfuse3.Operations):
-    """What the kernel asks, passed on."""
+    """The FUSE operations, each forwarded to the engine."""
 
     supports_dot_lookup = True
     enable_writeback_cache = False
@@ -63,14 +63,14 @@ class Operations(pyfuse3.Operations):
         self.initialized = trio.Event()
 
     def init(self) -> None:
-        """The kernel has said hello."""
+        """Signal that the kernel has sent FUSE_INIT."""
         self.initialized.set()
 
     @answering
     async def lookup(
         self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        """The inode under a name; a name that is absent is cached as such, by inode number 0."""
+        """Look up a name. A missing name is cached as a negative entry, with inode number 0."""
         inode = await self._namespace.lookup(InodeNumber(parent_inode), name)
         if inode is None:
             return self._absent()
@@ -80,12 +80,12 @@ class Operations(pyfuse3.Operations):
         return entry
 
     async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
-        """The kernel drops inodes."""
+        """Drop the kernel's references to inodes."""
         self._orphans.forgotten((InodeNumber(number), count) for number, count in inode_list)
 
     @answering
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-        """Attributes."""
+        """Return an inode's attributes."""
         entry = self._packed(await self._namespace.attributes(InodeNumber(inode)))
         if not self._coherence.exclusive:
             entry.attr_timeout = self._coherence.leases.lifetime(InodeNumber(inode))
@@ -100,7 +100,10 @@ class Operations(pyfuse3.Operations):
         fh: pyfuse3.FileHandleT | None,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
-        """chmod, chown, truncate, utimens; with no field at all: who asks writes, or chowns to nobody else."""
+        """Handle chmod, chown, truncate and utimens.
+
+        A request with no fields comes from a write or a no-op chown, and clears the setuid and setgid bits.
+        """
         mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
         if not any(_FIELDS(fields)):
             mode = await self._files.mode_without_privileges(InodeNumber(inode))
@@ -121,7 +124,7 @@ class Operations(pyfuse3.Operations):
 
     @answering
     async def readlink(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileNameT:
-        """The target of a symbolic link."""
+        """Return the target of a symbolic link."""
         return await self._namespace.target(InodeNumber(inode))
 
     @answering
@@ -133,7 +136,7 @@ class Operations(pyfuse3.Operations):
         rdev: int,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
-        """A regular file, device, fifo or socket."""
+        """Create a regular file, device, FIFO or socket."""
         return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx, device=rdev)))
 
     @answering
@@ -144,7 +147,7 @@ class Operations(pyfuse3.Operations):
         mode: pyfuse3.ModeT,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
-        """A directory."""
+        """Create a directory."""
         return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx)))
 
     @answering
@@ -155,13 +158,13 @@ class Operations(pyfuse3.Operations):
         target: pyfuse3.FileNameT,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
-        """A symbolic link."""
+        """Create a symbolic link."""
         node = _node(parent_inode, name, stat.S_IFLNK | _ALL_PERMISSIONS, ctx, target=target)
         return self._packed(await self._namespace.make(node))
 
     @answering
     async def unlink(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
-        """Remove a name."""
+        """Remove a directory entry."""
         await self._namespace.unlink(InodeNumber(parent_inode), name)
 
     @answering
@@ -179,7 +182,7 @@ class Operations(pyfuse3.Operations):
         flags: pyfuse3.FlagT,
         ctx: pyfuse3.RequestContext,
     ) -> None:
-        """Move a name, or swap two; overlayfs has a whiteout left where the name was."""
+        """Rename or exchange entries. RENAME_WHITEOUT, used by overlayfs, leaves a whiteout at the old name."""
         exchange, replace = bool(flags & pyfuse3.RENAME_EXCHANGE), not flags & pyfuse3.RENAME_NOREPLACE
         if flags & ~_RENAME_FLAGS or (exchange and flags != pyfuse3.RENAME_EXCHANGE):
             raise NamespaceRefusal(errno.EINVAL)
@@ -198,7 +201,7 @@ class Operations(pyfuse3.Operations):
         new_name: pyfuse3.FileNameT,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
-        """Another name for a file."""
+        """Create a hard link."""
         return self._packed(await self._namespace.link(InodeNumber(inode), InodeNumber(new_parent_inode), new_name))
 
     @answering
@@ -225,21 +228,21 @@ class Operations(pyfuse3.Operations):
 
     @answering
     async def read(self, fh: pyfuse3.FileHandleT, off: int, size: int) -> bytes:
-        """Bytes; pyfuse3 takes any buffer, whatever its stubs say."""
+        """Read file data. pyfuse3 accepts any buffer, despite its type stubs."""
         data = await self._files.read(fh, off, size)
         self.traffic.read += len(data)
         return cast("bytes", data)
 
     @answering
     async def write(self, fh: pyfuse3.FileHandleT, off: int, buf: bytes) -> int:
-        """Take bytes."""
+        """Write file data and return the number of bytes accepted."""
         taken = await self._files.write(fh, off, buf)
         self.traffic.written += taken
         return taken
 
     @answering
     async def flush(self, fh: pyfuse3.FileHandleT) -> None:
-        """A descriptor is closed."""
+        """Handle the close of a file descriptor."""
         await self._files.flush(fh)
 
     @answering
@@ -248,7 +251,7 @@ class Operations(pyfuse3.Operations):
         await self._files.fsync(fh)
 
     async def release(self, fh: pyfuse3.FileHandleT) -> None:
-        """A handle is closed. Like forget it is not metered: it cannot fail or wait, and no program waits for it."""
+        """Release a file handle. Like forget, it is not metered: it cannot fail or block, and no caller waits."""
         self._files.release(fh)
 
     @answering
@@ -258,7 +261,7 @@ class Operations(pyfuse3.Operations):
 
     @answering
     async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
-        """Entries with their attributes, as many as fit."""
+        """Reply with as many entries, including attributes, as fit."""
         lifetime = self._coherence.lifetime(trio.current_time())
 
         directory, other = _entry(lifetime, _LISTED_BYTES), _entry(lifetime, _PREFERRED_BYTES)  # pyfuse3 copies them
@@ -277,40 +280,40 @@ class Operations(pyfuse3.Operations):
 
     @answering
     async def fsyncdir(self, fh: pyfuse3.FileHandleT, datasync: bool) -> None:  # noqa: FBT001  pyfuse3's signature
-        """Make names durable."""
+        """Make a directory's entries durable."""
         await self._directories.sync(fh)
 
     @answering
     async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:
-        """Room and files."""
+        """Return capacity, free space and inode counts."""
         space = await self._namespace.space()
         room = space.available // _BLOCK_BYTES
         data = pyfuse3.StatvfsData()
         data.f_bsize = data.f_frsize = _BLOCK_BYTES
         data.f_blocks = space.total // _BLOCK_BYTES
         data.f_bfree = data.f_bavail = room
-        data.f_files = space.inodes + room  # as many more as there are blocks
+        data.f_files = space.inodes + room  # one free inode per free block
         data.f_ffree = data.f_favail = room
         data.f_namemax = NAME_BYTES_MAX
         return data
 
     @answering
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
-        """The value of an extended attribute."""
+        """Return the value of an extended attribute."""
         return await self._namespace.xattr(InodeNumber(inode), name)
 
     @answering
     async def listxattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> Sequence[pyfuse3.XAttrNameT]:
-        """The names of the extended attributes."""
+        """Return the names of an inode's extended attributes."""
         return await self._namespace.xattrs(InodeNumber(inode), privileged=ctx.uid == 0)
 
     @answering
     async def setxattr(
         self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, value: bytes, ctx: pyfuse3.RequestContext
     ) -> None:
-        """Set an extended attribute; pyfuse3 has looked at XATTR_CREATE and XATTR_REPLACE.
+        """Set an extended attribute. pyfuse3 has already handled XATTR_CREATE and XATTR_REPLACE.
 
-        It does not pass on FUSE_SETXATTR_ACL_KILL_SGID, so we look ourselves.
+        It does not pass on FUSE_SETXATTR_ACL_KILL_SGID, so group membership is checked here.
         """
         await self._namespace.set_xattr(InodeNumber(inode), name, value, is_member=partial(_is_member, ctx))
 
@@ -342,10 +345,10 @@ def _pack(inode: Inode, lifetime: float) -> pyfuse3.EntryAttributes:
 
 
 def _entry(lifetime: float, preferred_bytes: int) -> pyfuse3.EntryAttributes:
-    """What does not depend on the inode.
+    """Return an entry with the fields that do not depend on the inode.
 
-    The C library reads as much of a directory at a time as the directory's st_blksize says, but 32 KiB at least. With
-    512 KiB a program waited for thousands of entries before it had the first, and the daemon for the program after.
+    The C library reads a directory in chunks of its st_blksize, but at least 32 KiB. With 512 KiB, a program would wait
+    for thousands of entries before getting the first, and the daemon would then wait for the program.
     """
     entry = pyfuse3.EntryAttributes()
     entry.entry_timeout = entry.attr_timeout = lifetime
@@ -368,20 +371,20 @@ def _fill(entry: pyfuse3.EntryAttributes, inode: Inode) -> None:
 
 
 def _is_member(context: pyfuse3.RequestContext, group: int) -> bool:
-    """Whether who asks belongs to a group, or may pass for it."""
+    """Return whether the caller is root or a member of the group."""
     if context.uid == 0 or context.gid == group:
         return True
     return group in supplementary_groups(context.pid)
 
 
 def _storable(time: int) -> int:
-    """The nearest time that a volume holds: from 1677 to 2262. Other file systems cut likewise."""
+    """Clamp a timestamp to the supported range, 1677 to 2262, as other file systems do for theirs."""
     return max(_TIME_MIN, min(time, _TIME_MAX))
 
 
 def _node(
     parent: int, name: bytes, mode: int, ctx: pyfuse3.RequestContext, *, device: int = 0, target: bytes = b""
 ) -> MakeNode:
-    """The daemon chooses the number, and whether the umask counts: the parent's default list is its business."""
+    """Build a MakeNode. The daemon picks the inode number, and ignores the umask under a default ACL."""
     masked = 0 if stat.S_ISLNK(mode) else mode & ctx.umask & _ALL_PERMISSIONS
     return MakeNode(InodeNumber(parent), name, InodeNumber(0), mode & ~masked, ctx.uid, ctx.gid, device, target, masked)

@@ -1,6 +1,6 @@
-"""The other end of a Unix socket: how to reach it, and who is there, as the kernel saw it when they connected.
+"""Unix socket helpers: connecting, and the peer's credentials at connection time.
 
-A path that is longer than a socket's address may be goes through /proc/self/fd.
+A path that is too long for a socket address is reached through /proc/self/fd.
 """
 
 import os
@@ -16,28 +16,28 @@ _ADDRESS_BYTES_MAX: Final = 107  # sun_path has 108, the last is NUL
 
 
 class Connected(Protocol):
-    """A socket of the standard library, or one of trio."""
+    """A connected socket from the standard library or trio."""
 
     def getsockopt(self, level: int, option: int, buflen: int, /) -> bytes:
-        """What the kernel says of it."""
+        """Return the value of a socket option."""
 
 
 @attrs.frozen
 class Peer:
-    """A process, and its user."""
+    """The pid and uid of a socket's peer."""
 
     pid: int  # 0: it is in another pid namespace
     user: int
 
 
 def peer_of(connected: Connected) -> Peer:
-    """For a client: who listens; for a server: who connected."""
+    """Return the peer's credentials: the listener's for a client, the client's for a server."""
     pid, user, _ = _UCRED.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     return Peer(pid, user)
 
 
 def connect_at(made: socket.socket, path: Path) -> None:
-    """Connect to who listens there. Raises OSError."""
+    """Connect a socket to `path`. Raises OSError."""
     plain = os.fsencode(path)
     if len(plain) <= _ADDRESS_BYTES_MAX:
         made.connect(plain)

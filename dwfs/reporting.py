@@ -1,7 +1,7 @@
-"""Tells the daemon now and then what this mount counts, so that it is on the page of its node.
+"""Periodic push of this mount's metrics to the daemon, which publishes them on its node's metrics page.
 
-Rules: as often as the daemon's Welcome says, and never if it says nothing of it; a report that fails is not repeated,
-for the next one has everything.
+The daemon's Welcome sets the interval; without one, nothing is sent. A failed push is not retried, because the metrics
+are cumulative.
 """
 
 import math
@@ -21,13 +21,13 @@ from dwfs.metering import BLOCKS, DISK, INODES, METERS, Traffic
 from dwfs.procfs import read_process_file
 from dwfs.tracing import TRACER
 
-_LEAST_S: Final = 0.1  # whatever the daemon says
-_SPANS_S: Final = 0.5  # spans are told so often, if there are any
-_LOOK_S: Final = 10.0  # whether there is another daemon by now
+_LEAST_S: Final = 0.1  # minimum interval, whatever the daemon requests
+_SPANS_S: Final = 0.5  # interval for sending pending spans
+_LOOK_S: Final = 10.0  # while disabled, how often to check whether a new daemon wants metrics
 
 
 class Reporter:
-    """One for each mount."""
+    """The sender of one mount's metrics and trace spans."""
 
     def __init__(self, client: Client, dirty: Dirty, traffic: Traffic) -> None:
         self._client = client
@@ -36,24 +36,24 @@ class Reporter:
 
     @property
     def _every_s(self) -> float:
-        """How often the daemon wants to hear; 0: never."""
+        """The push interval that the daemon requests, in seconds; 0 means never."""
         wanted = self._client.measure_s
         return max(_LEAST_S, wanted) if 0.0 < wanted < math.inf else 0.0
 
     async def run(self) -> None:
-        """Until cancelled. A daemon that comes after this one may want it otherwise."""
+        """Push metrics until cancelled. The interval is reread each time, since a new daemon may change it."""
         while True:
             await trio.sleep(self._every_s or _LOOK_S)
             await self.tell()
 
     async def run_spans(self) -> None:
-        """Tell what is traced, until cancelled."""
+        """Push trace spans until cancelled."""
         while True:
             await trio.sleep(_SPANS_S)
             await self.tell_spans()
 
     async def tell_spans(self) -> None:
-        """Say what was traced since. What cannot be told is lost: it is no reason to wait."""
+        """Send the pending spans. Spans that cannot be sent are counted as dropped and not retried."""
         while TRACER.is_on and TRACER.has_news:
             spans, dropped = TRACER.take(SPANS_MAX), TRACER.dropped
             TRACER.dropped = 0
@@ -64,7 +64,7 @@ class Reporter:
                 return
 
     async def tell(self) -> None:
-        """Say it now."""
+        """Send the current metrics, if the daemon wants them."""
         if not self._every_s:
             return
         try:
@@ -73,7 +73,7 @@ class Reporter:
             return
 
     def measured(self) -> Measured:
-        """All that is counted, now."""
+        """Return the current metrics."""
         figures = MountFigures(
             read_bytes=self._traffic.read,
             written_bytes=self._traffic.written,

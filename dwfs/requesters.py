@@ -1,11 +1,12 @@
-"""Whether a process wants to go on waiting: what /proc says of its signals.
+"""Detection, through /proc, of pending signals that should interrupt a waiting process.
 
-The kernel tells a FUSE file system of signals by INTERRUPT, which libfuse takes and pyfuse3 does not pass on; until the
-request is answered not even SIGKILL ends its process. So we look at who has waited for long.
+The kernel reports signals to a FUSE file system with INTERRUPT, which libfuse consumes and pyfuse3 does not pass on.
+Until the request is answered, not even SIGKILL ends the process. The mount therefore polls the callers of long-running
+requests.
 
-Rule: a signal that would end the process, or by which somebody wants it to stop, ends its wait at once. Another that it
-catches does so after ROUTINE_S: git tells its progress by SIGALRM and runtimes halt their threads by signals, all with
-SA_RESTART, which /proc does not show; what takes a moment only must not fail for that.
+A fatal signal, or one that asks the process to terminate, interrupts the wait immediately. Any other caught signal does
+so after ROUTINE_S. Git reports progress with SIGALRM and language runtimes suspend threads with signals, all with
+SA_RESTART, which /proc does not show; a short operation must not fail because of them.
 """
 
 import re
@@ -15,7 +16,7 @@ from typing import Final
 
 from dwfs.procfs import read_process_file
 
-ROUTINE_S: Final = 5.0  # a silence that is longer than most fail-overs ends a wait by any signal that is caught
+ROUTINE_S: Final = 5.0  # longer than most failovers; after this, any caught signal interrupts a wait
 
 
 def _mask(signals: Iterable[Signals]) -> int:
@@ -23,17 +24,15 @@ def _mask(signals: Iterable[Signals]) -> int:
 
 
 _STOPPING: Final = _mask((Signals.SIGHUP, Signals.SIGINT, Signals.SIGQUIT, Signals.SIGKILL, Signals.SIGTERM))
-_NEWS: Final = _mask(
-    (Signals.SIGCHLD, Signals.SIGURG, Signals.SIGWINCH, Signals.SIGCONT)
-)  # nobody's call fails by them
+_NEWS: Final = _mask((Signals.SIGCHLD, Signals.SIGURG, Signals.SIGWINCH, Signals.SIGCONT))  # never interrupt a call
 _HALTING: Final = _mask((Signals.SIGSTOP, Signals.SIGTSTP, Signals.SIGTTIN, Signals.SIGTTOU))  # unless caught
 _MASKS: Final = re.compile(r"^(SigPnd|ShdPnd|SigBlk|SigIgn|SigCgt):\s+([0-9a-f]+)$", re.MULTILINE)
 _EXITING: Final = 0x4  # PF_EXITING, of the flags in `stat`
-_FLAGS_AT: Final = 6  # behind the name in parentheses
+_FLAGS_AT: Final = 6  # index after the parenthesized name
 
 
 def has_signal(status: str, waited_s: float) -> bool:
-    """Whether a process has one that ends a wait of so long, by the text of /proc/PID/status."""
+    """Return whether /proc/PID/status text shows a signal that interrupts a wait of `waited_s` seconds."""
     masks = {name: int(digits, 16) for name, digits in _MASKS.findall(status)}
     pending = masks.get("SigPnd", 0) | masks.get("ShdPnd", 0)
     heeded = pending & ~(masks.get("SigBlk", 0) | masks.get("SigIgn", 0) | _NEWS)
@@ -43,13 +42,13 @@ def has_signal(status: str, waited_s: float) -> bool:
 
 
 def is_exiting(stat: str) -> bool:
-    """Whether a process is on its way out, and closes its files, by the text of /proc/PID/stat."""
+    """Return whether /proc/PID/stat text shows that the process is exiting and closing its files."""
     fields = stat.rpartition(")")[2].split()
     return len(fields) > _FLAGS_AT and bool(int(fields[_FLAGS_AT]) & _EXITING)
 
 
 def gives_up(pid: int, waited_s: float) -> bool:
-    """Whether a process or thread that has waited so long has a signal to heed or is ending; False: or nobody knows."""
+    """Return whether a waiting process or thread has an interrupting signal or is exiting; False if unknown."""
     try:
         return has_signal(read_process_file(pid, "status"), waited_s) or is_exiting(read_process_file(pid, "stat"))
     except OSError:

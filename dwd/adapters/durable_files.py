@@ -1,6 +1,6 @@
-"""Files that survive a power cut: written, synced, and their names synced too. These raise OSError.
+"""Durable file operations that sync both the file and its directory entry. They raise OSError.
 
-What reads them back does not trust their length: a damaged directory can claim any.
+Reads are bounded, because a damaged file system can report any file length.
 """
 
 import os
@@ -14,14 +14,14 @@ from dwd.model.units import MIB
 
 _FILE_MODE: Final = 0o600
 _DIRECTORY_MODE: Final = 0o700
-_SMALL_BYTES: Final = 16 * MIB  # many times what an identity, a certificate or the like has
+_SMALL_BYTES: Final = 16 * MIB  # far larger than an identity file or a certificate
 
 
 def create_file(path: Path, parts: Sequence[bytes | memoryview], staging: Staging | None = None) -> None:
-    """Write a new file under its final name; it and its name are durable when this returns.
+    """Create a file under its final name. The content and the directory entry are durable on return.
 
-    With `staging`, around the page cache. A failure leaves no file behind, unless the machine stops: what reads it
-    must be able to tell.
+    With `staging`, the write bypasses the page cache. A failure leaves no file behind, but a machine crash can leave a
+    partial one, which the reader must be able to detect.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     fd = os.open(path, flags if staging is None else flags | os.O_DIRECT, _FILE_MODE)
@@ -42,7 +42,7 @@ def create_file(path: Path, parts: Sequence[bytes | memoryview], staging: Stagin
 
 
 def replace_file(path: Path, content: bytes) -> None:
-    """Make `content` what a file holds: after a power cut it holds that, or what it held before."""
+    """Replace a file atomically: after a power failure it holds either the old or the new content."""
     new = path.with_name(path.name + ".new")
     new.unlink(missing_ok=True)
     create_file(new, [content])
@@ -51,24 +51,24 @@ def replace_file(path: Path, content: bytes) -> None:
 
 
 def read_small(path: Path) -> bytes:
-    """The content of a file that holds one value; of one that is far too long a part, which no checksum fits."""
+    """Read a file that holds one value. An oversized file is truncated, so its checksum fails."""
     return read_beginning(path, _SMALL_BYTES)
 
 
 def read_beginning(path: Path, length: int) -> bytes:
-    """So many bytes of a file, or all if it has fewer."""
+    """Read at most `length` bytes from the start of a file."""
     with path.open("rb") as file:
         return file.read(length)
 
 
 def forget_cached(path: Path) -> None:
-    """Have a file read from the disk the next time: the page cache hides rot. What fails is left to that reading."""
+    """Evict a file from the page cache, which can hide corruption. Errors are left to the next read."""
     with suppress(OSError), path.open("rb") as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def make_directories(path: Path) -> None:
-    """Make a directory, and those above it that are missing; their names are durable when this returns."""
+    """Create a directory and any missing parents. Their directory entries are durable on return."""
     if path.is_dir():
         return
     make_directories(path.parent)
@@ -77,9 +77,9 @@ def make_directories(path: Path) -> None:
 
 
 def sync_names(path: Path) -> None:
-    """Make the name of a directory durable, and those above it, as far as its disk goes: others may have made them.
+    """Sync every ancestor of a directory on the same device, since another process may have created them.
 
-    One above that may not be read is passed over: whoever made it so was here long before.
+    An unreadable ancestor is skipped: it is assumed to have been created long before.
     """
     device = path.stat().st_dev
     for above in path.absolute().parents:
@@ -90,7 +90,7 @@ def sync_names(path: Path) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
+    """Make the entries of a directory durable."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -99,7 +99,7 @@ def sync_directory(path: Path) -> None:
 
 
 def sync_file(path: Path) -> None:
-    """Make the content of a file durable that something else has written."""
+    """Sync a file that was written by other code."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

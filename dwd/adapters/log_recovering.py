@@ -1,6 +1,6 @@
-"""Let a replica whose log is damaged go on with what is whole of it, without a say (dwd.raft.recovering).
+"""Restart of a replica from the intact part of a damaged log, without voting (dwd.raft.recovering).
 
-That it has none is in the log that it begins anew with: it becomes the node's log in one rename, or never.
+The recovering state is recorded in the new log, which replaces the node's log in one atomic rename.
 """
 
 import logging
@@ -23,14 +23,15 @@ _NOTHING: Final = HardState(Term(0), NodeId(0), LogIndex(0))
 
 
 def begin_recovering(folder: DataFolder, volume: VolumeId, damage: Fault) -> bool:
-    """Put a log in the place of the damaged one with which the node takes no part in decisions yet. Blocks.
+    """Replace the damaged log with one that keeps the node from voting until it has recovered. Blocks.
 
-    With it goes the state that it had, or an empty one where no part of the log goes on from that. What was there is
-    kept aside. False: there are no others, or it is not known in which terms the node spoke; nothing was changed.
+    The node keeps its state store, or gets an empty one if no intact part of the log continues from it. The old files
+    are quarantined. Returns False, and changes nothing, if the node has no peers or no recorded upper bound on its
+    terms.
 
     Raises:
-        VolumeMismatch, FormatTooNew: the files are not ours to touch.
-        StoreFailed, WalFault, NoSpace: the disk failed, or is full.
+        VolumeMismatch, FormatTooNew: the files belong to another volume or a newer version.
+        StoreFailed, WalFault, NoSpace: the disk failed or is full.
     """
     reach = ReachFile(folder.reach)
     bound = reach.kept.bound
@@ -42,7 +43,7 @@ def begin_recovering(folder: DataFolder, volume: VolumeId, damage: Fault) -> boo
         records, left = found or ((), _NOTHING)
         state = recovering_state(bound, left)
         reach.want(state.term, sole=False)
-        reach.begin(reach.end)  # of the log that is in its place still
+        reach.begin(reach.end)  # the end of the old log, which is still in place
         target = folder.begin_restoring()
         if found is None:
             SqliteStore.create(target.store, volume)
@@ -54,21 +55,25 @@ def begin_recovering(folder: DataFolder, volume: VolumeId, damage: Fault) -> boo
     except OSError as error:
         raise StoreFailed(f"{folder.path}: {error.strerror}") from error
     folder.end_restoring()
-    what = "with nothing" if found is None else f"with the state after command {applied} and what is whole of the log"
+    what = (
+        "with an empty state"
+        if found is None
+        else f"with the state after command {applied} and the intact part of the log"
+    )
     _log.warning(
-        "this node goes on %s, and votes for nobody until it has from the leader what it may have lost; "
-        "what was there is kept in %s: %s",
+        "this node continues %s, and will not vote until the leader has resent the entries it may have lost; the "
+        "old files are kept in %s: %s",
         *(what, folder.path / "damaged", damage),
     )
     return True
 
 
 def _applied(folder: DataFolder, volume: VolumeId) -> LogIndex | None:
-    """What the state store has; None: it cannot be used."""
+    """Return the state store's applied index, or None if the store is corrupt."""
     try:
         store = SqliteStore.open(folder.store, volume)
     except CorruptStore:
         return None
     applied = store.applied_index
-    store.close()  # nothing is left beside its file
+    store.close()  # closing removes SQLite's auxiliary files
     return applied

@@ -1,11 +1,12 @@
-"""One mirror of the metadata: a folder on a brick.
+"""One metadata mirror: a directory on a brick.
 
-BRICK/metadata/mirrors                    which copies count (dwd.codec.mirror_set), on every brick of a mirrored volume
-BRICK/metadata/lock                       held by the daemon that owns the volume
-BRICK/metadata/wal/                       the log, as in the data folder
-BRICK/metadata/snapshot-INDEX.db, .seal   the state store after command INDEX; it counts once its seal is there
+- BRICK/metadata/mirrors: the set of active mirrors (dwd.codec.mirror_set), on every brick of a mirrored volume
+- BRICK/metadata/lock: held by the daemon that owns the volume
+- BRICK/metadata/wal/: the log, in the same format as in the data directory
+- BRICK/metadata/snapshot-INDEX.db, .seal: the state store after command INDEX; valid once its seal exists
 
-Rules: a snapshot is whole and durable before it has its seal, and the one before goes after that. These block.
+A snapshot is complete and durable before it is sealed, and the previous one is deleted only afterward. All operations
+block.
 """
 
 import fcntl
@@ -39,36 +40,36 @@ _COPY_BYTES: Final = 4 * MIB
 
 @attrs.frozen
 class MirrorFolder:
-    """The metadata folder of a brick."""
+    """The metadata directory of a brick."""
 
     path: Path
 
     @classmethod
     def of(cls, brick: Path) -> "MirrorFolder":
-        """Where a brick has it."""
+        """Return the metadata directory of the brick at `brick`."""
         return cls(brick / METADATA)
 
     @property
     def wal(self) -> Path:
-        """The folder of the log."""
+        """The WAL directory."""
         return self.path / "wal"
 
     def read_set(self) -> MirrorSet | None:
-        """Who counts, as far as this brick knows; None if it says nothing. Raises FormatTooNew."""
+        """Return this brick's copy of the mirror set, or None if missing or damaged. Raises FormatTooNew."""
         return read_set(self.path / _SET)
 
     def write_set(self, mirrors: MirrorSet) -> None:
-        """Say who counts, durably. Raises BrickFault."""
+        """Write the mirror set durably. Raises BrickFault."""
         with _faults(self.path):
             self._make()
             replace_file(self.path / _SET, encode_mirror_set(mirrors))
 
     def lock(self) -> int:
-        """Keep every other daemon from this copy; the descriptor, to be closed.
+        """Lock this mirror against other daemons and return the descriptor, which the caller must close.
 
         Raises:
-            DataBusy: another daemon has it.
-            BrickFault: the folder cannot be written.
+            DataBusy: another daemon holds the lock.
+            BrickFault: the directory is not writable.
         """
         with _faults(self.path):
             self._make()
@@ -77,18 +78,18 @@ class MirrorFolder:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             os.close(descriptor)
-            raise DataBusy(f"{self.path}: another dwd serves the volume of this brick; stop that one first") from error
+            raise DataBusy(f"{self.path}: another dwd is serving this brick's volume; stop it first") from error
         return descriptor
 
     def is_locked_by(self, descriptor: int) -> bool:
-        """Whether this descriptor holds the lock that is there now."""
+        """Return whether the descriptor refers to the current lock file."""
         try:
             return os.path.samestat((self.path / _LOCK).stat(), os.fstat(descriptor))
         except OSError:
             return False
 
     def clear(self) -> None:
-        """Delete log and snapshots: what a mirror that no longer counts leaves. Raises BrickFault."""
+        """Delete the log and snapshots of a retired mirror. Raises BrickFault."""
         with _faults(self.path):
             shutil.rmtree(self.wal, ignore_errors=True)
             for path in self._snapshot_files():
@@ -97,19 +98,19 @@ class MirrorFolder:
                 sync_directory(self.path)
 
     def is_clear(self) -> bool:
-        """Whether there is nothing to clear."""
+        """Return whether the directory has neither a log nor a snapshot."""
         return not self.wal.exists() and not self._snapshot_files()
 
     def check_there(self) -> None:
-        """See that the snapshot has not gone. Raises BrickFault."""
+        """Check that a sealed snapshot still exists. Raises BrickFault."""
         if self._newest_seal() is None:
-            raise BrickFault(f"{self.path}: there is no snapshot any more")
+            raise BrickFault(f"{self.path}: the snapshot is missing")
 
     def take_snapshot(self, store: Path, volume: VolumeId) -> LogIndex:
-        """Copy what the state store's last flush left, and forget the snapshot before.
+        """Copy the state store as of its last flush, delete the previous snapshot, and return the applied index.
 
         Raises:
-            BrickFault, CorruptStore: it is not there; the one before is.
+            BrickFault, CorruptStore: no snapshot was taken; the previous one remains.
         """
         draft = self.path / "snapshot.new"
         with _faults(self.path):
@@ -117,7 +118,7 @@ class MirrorFolder:
         applied = copy_state(store, draft)
         database = self.path / f"snapshot-{applied:016d}.db"
         with _faults(self.path):
-            if database.with_suffix(".seal").exists():  # of the same state, and sealed already
+            if database.with_suffix(".seal").exists():  # a sealed snapshot of this state already exists
                 draft.unlink()
                 return applied
             length, digest = _digest(draft)
@@ -131,25 +132,25 @@ class MirrorFolder:
         return applied
 
     def restore_snapshot(self, target: Path, volume: VolumeId) -> LogIndex:
-        """Copy the snapshot to a new file, durably, and compare it with its seal.
+        """Copy the snapshot durably to a new file, verify it against its seal, and return its applied index.
 
         Raises:
-            CorruptStore: there is no sound one.
+            CorruptStore: there is no intact snapshot.
             BrickFault: a disk failed.
         """
         return self._compare_snapshot(volume, lambda database: _copy(database, target))
 
     def verify_snapshot(self, volume: VolumeId) -> None:
-        """Compare the snapshot, as the disk has it, with its seal. Raises as restore_snapshot()."""
+        """Verify the snapshot against its seal, bypassing the page cache. Raises as restore_snapshot()."""
         for path in self._snapshot_files():
             forget_cached(path)
         self._compare_snapshot(volume, _digest)
 
     def verify_log(self, volume: VolumeId, first: int, last: int) -> None:
-        """See that the disk has these records; what follows them is not judged, for it may be written meanwhile.
+        """Verify records `first` to `last` on disk. Later records are ignored, as they may be in flight.
 
         Raises:
-            CorruptWal, VolumeMismatch, FormatTooNew: it has not.
+            CorruptWal, VolumeMismatch, FormatTooNew: a record is missing or unusable.
             BrickFault: the disk failed.
         """
         expected, reached = first, self.wal
@@ -165,12 +166,12 @@ class MirrorFolder:
             raise CorruptWal(f"{reached}: record {expected} of the log is damaged or missing")
 
     def has_sound_set(self) -> bool:
-        """Whether the disk says who counts. Raises FormatTooNew."""
+        """Return whether the mirror set on disk is intact. Raises FormatTooNew."""
         forget_cached(self.path / _SET)
         return self.read_set() is not None
 
     def _compare_snapshot(self, volume: VolumeId, read: Callable[[Path], tuple[int, bytes]]) -> LogIndex:
-        """`read` gives length and BLAKE3 of a file."""
+        """Verify the newest snapshot against its seal. `read` returns a file's length and BLAKE3 digest."""
         seal_path = self._newest_seal()
         if seal_path is None:
             raise CorruptStore(f"{self.path} has no snapshot")
@@ -179,11 +180,11 @@ class MirrorFolder:
             database = seal_path.with_suffix(".db")
             found = (0, b"") if database.stat().st_size != sealed.length else read(database)
         if (sealed.volume, sealed.length, sealed.digest) != (volume, *found):
-            raise CorruptStore(f"{database} is not what its seal says")
+            raise CorruptStore(f"{database} does not match its seal")
         return sealed.applied
 
     def _make(self) -> None:
-        """Not the brick's own folder: one that is gone must not be made again, on the wrong disk."""
+        """Create the metadata directory, but never a missing brick directory, which could land on the wrong disk."""
         if not self.path.is_dir():
             self.path.mkdir(mode=0o700)
             sync_directory(self.path.parent)
@@ -196,7 +197,7 @@ class MirrorFolder:
 
 
 def brick_at(path: Path) -> Superblock | None:
-    """Which brick a folder says that it is; None if it says nothing that can be read. Changes nothing."""
+    """Return the superblock of the brick at `path`, or None if no copy is readable. Changes nothing."""
     for name in ("superblock", "superblock.copy"):
         with suppress(OSError, BrickFault, FormatTooNew):
             return decode_superblock(read_beginning(path / name, PAGE_BYTES + 1))
@@ -204,7 +205,7 @@ def brick_at(path: Path) -> Superblock | None:
 
 
 def read_set(path: Path) -> MirrorSet | None:
-    """Who counts, as this file says; None if it is missing or damaged. Raises FormatTooNew."""
+    """Read a mirror set file; return None if it is missing or damaged. Raises FormatTooNew."""
     try:
         return decode_mirror_set(read_small(path))
     except (OSError, CorruptIdentity):
@@ -212,7 +213,7 @@ def read_set(path: Path) -> MirrorSet | None:
 
 
 def _digest(path: Path) -> tuple[int, bytes]:
-    """Length and BLAKE3 of a file, which is durable afterwards."""
+    """Sync a file and return its length and BLAKE3 digest."""
     with path.open("rb") as file:
         os.fsync(file.fileno())
         hashed = blake3()
@@ -233,7 +234,7 @@ def _copy(source: Path, target: Path) -> tuple[int, bytes]:
 
 
 def copy_files(source: Path, target: Path) -> None:
-    """Copy the files of a folder into a new one, durably. Raises BrickFault."""
+    """Copy the files of a directory durably into a new directory. Raises BrickFault."""
     with _faults(source):
         target.mkdir(mode=0o700)
         for path in sorted(source.iterdir()):

@@ -1,7 +1,7 @@
-"""The mirrors of an open volume's metadata: which there are, which there should be, and the steps from here to there.
+"""Management of an open volume's metadata mirrors: selection, creation, verification and removal.
 
-Rules: a brick counts as a mirror only when its snapshot and its log from there are durable, and the new set of
-those that count is written on the data folder and on every brick that is here. Every method that blocks says so.
+A mirror becomes active only when its snapshot and the log after it are durable, and the new mirror set has been written
+to the data directory and to every online brick. Methods that block are marked as such.
 """
 
 import logging
@@ -28,12 +28,12 @@ from dwd.model.units import MIB, div_ceil
 from dwd.placement.mirrors import MirrorCount, choose_mirrors
 from dwd.ports import MirrorPlan, Rot
 
-_LOG_BYTES_MIN: Final = 64 * MIB  # a mirror's log may have so much, or half of the state store, before a new snapshot
-_ROOM_BYTES: Final = 32 * MIB  # a brick with less beside two snapshots is not chosen
-_REST_S: Final = 10.0  # before a brick is tried again that failed
-_ANSWER_S_MAX: Final = 10.0  # a disk that takes longer for something small does not count as here
-_FILL_S_MAX: Final = 60.0  # for a new log; and for a snapshot, beside the time that its size takes
-_COPY_BYTES_S_MIN: Final = 4 * MIB  # of a disk that works
+_LOG_BYTES_MIN: Final = 64 * MIB  # a new snapshot is due when a mirror's log exceeds this and half the store size
+_ROOM_BYTES: Final = 32 * MIB  # free space that a new mirror needs in addition to two snapshots
+_REST_S: Final = 10.0  # delay before a failed brick is retried
+_ANSWER_S_MAX: Final = 10.0  # a brick that takes longer for a small operation is considered offline
+_FILL_S_MAX: Final = 60.0  # timeout for a new log, and for a snapshot in addition to its copy time
+_COPY_BYTES_S_MIN: Final = 4 * MIB  # minimum throughput of a healthy disk
 
 _Result = TypeVar("_Result")
 
@@ -41,47 +41,47 @@ _log = logging.getLogger(__name__)
 
 
 class MetadataMirrors:
-    """Implements ports.Mirrors."""
+    """The metadata mirrors of a volume. Implements ports.Mirrors."""
 
     def __init__(
         self, folder: DataFolder, found: Found, wal: MirroredWal, locks: dict[BrickId, int], wanted: int | None
     ) -> None:
-        """`locks` are the copies that are owned. `wanted`: so many mirrors; None: as the volume was told before."""
+        """`locks` holds the mirror locks already taken. `wanted` is the mirror count; None keeps the stored one."""
         newest = found.newest
         self._folder = folder
         self._identity = found.identity
         self._wal = wal
         self._locks = locks
-        self._said = newest  # what the disks say
+        self._said = newest  # the mirror set recorded on disk
         self._wanted = wanted if wanted is not None or newest is None else newest.wanted
-        self._losses = 0  # that the strongest policy bears
+        self._losses = 0  # brick failures that the strongest policy tolerates
         self._resting: dict[BrickId, float] = {}
         self._joining: dict[BrickId, tuple[int, bytes, FileWal | None]] = {}
         self._lost: dict[BrickId, str] = {}
-        self._crowded: frozenset[BrickId] = frozenset()  # they would be mirrors if they had room
+        self._crowded: frozenset[BrickId] = frozenset()  # would be mirrors if they had enough free space
         self._room_wanted = 0
         self._devices: int | None = None
-        self._copying: dict[BrickId, DiskThread] = {}  # snapshots take long: the log must not wait behind them
+        self._copying: dict[BrickId, DiskThread] = {}  # snapshots are slow and must not delay log writes
         self._changing = threading.Lock()
         wal.publish_with(self._publish)
         wal.lost = self._note_lost
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """What status has to say of them."""
+        """The mirror problems to show in the status report."""
         missing = self._number - len(self._wal.counting)
         if missing <= 0:
             return ()
-        crowded = self._crowded  # what they were lost for is over
+        crowded = self._crowded  # the original cause of their loss no longer applies
         lost = [(brick, reason) for brick, reason in sorted(self._lost.items()) if brick not in crowded]
         said = [f"brick {brick} lost its metadata mirror: {reason}" for brick, reason in lost]
         if crowded or self._wanted is not None:
-            wanting = f"metadata is mirrored on {len(self._wal.counting)} bricks, and {self._number} are wanted"
+            wanting = f"metadata is mirrored on {len(self._wal.counting)} bricks, but the target is {self._number}"
             said.append(f"{wanting}{self._say_crowded(crowded)}")
         return tuple(said)
 
     def count(self) -> MirrorCount:
-        """How many there are, and could be."""
+        """Return the current, target and possible number of mirrors."""
         return MirrorCount(len(self._wal.counting), self._number, self._wanted is not None, self._devices)
 
     def _say_crowded(self, crowded: Collection[BrickId]) -> str:
@@ -89,16 +89,19 @@ class MetadataMirrors:
             return ""
         named = ", ".join(f"brick {brick}" for brick in sorted(crowded))
         room = div_ceil(self._room_wanted, MIB)
-        return f"; no room for a copy, {room} MiB, on {named}: free some there, or add a brick on another device"
+        return (
+            f"; not enough free space for a mirror ({room} MiB) on {named}: free some space, or add a brick on "
+            "another device"
+        )
 
     @property
     def _number(self) -> int:
         return max(self._identity.protection.m, self._losses) + 1 if self._wanted is None else self._wanted
 
-    # ---- the set of those that count ----
+    # ---- the active mirror set ----
 
     def begin(self, lost: Mapping[BrickId, str]) -> None:
-        """Say on the disks what opening has changed, and what a kill kept some from hearing. Blocks."""
+        """Rewrite the mirror set if opening the volume changed it or a crash left stale copies. Blocks."""
         self._lost.update(lost)
         said = self._said
         if said is None and self._wanted is None:
@@ -108,17 +111,17 @@ class MetadataMirrors:
             self._change()
 
     def identity_changed(self, identity: VolumeIdentity) -> None:
-        """Mirror the new identity, too. Blocks. Raises StoreFailed."""
+        """Write the new volume identity to the mirrors. Blocks. Raises StoreFailed."""
         self._identity = identity
         if self._said is not None:
             self._change()
 
     def _change(self) -> None:
         for brick in self._publish():
-            self._wal.drop(brick, "the set of mirrors could not be written there")
+            self._wal.drop(brick, "the mirror set could not be written to the brick")
 
     def _publish(self) -> Collection[BrickId]:
-        """Write a new generation everywhere; returns those that count and would not take it."""
+        """Write a new generation of the mirror set everywhere; return the active mirrors where that failed."""
         with self._changing:
             said = self._as_set(1 if self._said is None else self._said.generation + 1)
             self._folder.put_set(said)
@@ -137,12 +140,12 @@ class MetadataMirrors:
         try:
             self._wal.thread_of(brick).call(write, _ANSWER_S_MAX)
         except DwError as failure:
-            _log.warning("the set of metadata mirrors could not be written on brick %d: %s", brick, failure)
+            _log.warning("could not write the metadata mirror set to brick %d: %s", brick, failure)
             return False
         return True
 
     def _lock(self, brick: BrickId, folder: MirrorFolder) -> None:
-        """Own a brick's copy, if we do not. A folder that was made anew has a new lock."""
+        """Lock a brick's mirror unless it is already locked. A recreated directory has a new lock file."""
         held = self._locks.get(brick)
         if held is not None and folder.is_locked_by(held):
             return
@@ -151,20 +154,20 @@ class MetadataMirrors:
             os.close(held)
 
     def unlock(self) -> None:
-        """Let other daemons own the copies."""
+        """Release the mirror locks."""
         for descriptor in self._locks.values():
             os.close(descriptor)
 
-    # ---- what there should be ----
+    # ---- planning ----
 
     def survey(self, losses: int) -> MirrorPlan:
-        """Look at every brick, drop mirrors that have gone, and say what is to be done. Blocks.
+        """Probe every brick, drop mirrors that have disappeared, and return a plan. Blocks.
 
-        `losses`: the bricks that the strongest policy of a directory or file may lose.
+        `losses` is the number of brick failures that the strongest directory or file policy tolerates.
 
         Raises:
-            WalFault, StoreFailed: the data folder's log or state store has gone, and there are mirrors to restore it
-                from: the process must end.
+            WalFault, StoreFailed: the local log or state store is gone; the process must exit to restore it from a
+            mirror.
         """
         self._losses = losses
         if self._wal.counting:
@@ -194,12 +197,12 @@ class MetadataMirrors:
     def _able(
         self, here: Mapping[BrickId, MirrorFolder], counting: Collection[BrickId]
     ) -> tuple[dict[BrickId, int], dict[BrickId, int]]:
-        """The bricks that may be mirrors, and those that have no room for it, with their devices."""
+        """Return the eligible bricks and those short of free space, each mapped to its device."""
         able: dict[BrickId, int] = {}
         crowded: dict[BrickId, int] = {}
         for brick, folder in here.items():
             path = folder.path.parent
-            with suppress(OSError):  # gone since we looked: the next look finds it so
+            with suppress(OSError):  # disappeared since the probe; the next probe detects it
                 if brick not in counting and not self._has_room(path):
                     crowded[brick] = path.stat().st_dev
                 elif brick in counting or not self._rests(brick):
@@ -213,11 +216,11 @@ class MetadataMirrors:
         return {place.id: self._folder.brick(place.path) for place in self._identity.bricks}
 
     def _here(self) -> dict[BrickId, MirrorFolder]:
-        """The bricks that are in their places."""
+        """Return the metadata directories of the online bricks."""
         return {brick: MirrorFolder.of(path) for brick, path in self._paths().items() if self._is_here(brick, path)}
 
     def _is_here(self, brick: BrickId, path: Path) -> bool:
-        with suppress(BrickFault):  # a disk that does not answer
+        with suppress(BrickFault):  # the disk is unresponsive
             found = self._wal.thread_of(brick).call(lambda: brick_at(path), _ANSWER_S_MAX)
             return found is not None and (found.volume, found.brick) == (self._identity.volume, brick)
         return False
@@ -226,7 +229,7 @@ class MetadataMirrors:
         for brick in self._wal.counting:
             try:
                 if brick not in here:
-                    raise BrickFault("the brick is not there")
+                    raise BrickFault("the brick is offline")
                 here[brick].check_there()
                 copy = self._wal.copy_of(brick)
                 if copy is not None:
@@ -234,10 +237,10 @@ class MetadataMirrors:
             except DwError as failure:
                 self._wal.drop(brick, str(failure))
         if self._said is not None and set(self._said.bricks) != self._wal.counting:
-            self._wal.sync()  # which makes durable who counts
+            self._wal.sync()  # also persists the mirror set
 
     def _tidy(self, here: Mapping[BrickId, MirrorFolder], following: Collection[BrickId]) -> None:
-        """Tell bricks that were away who counts, and free what they hold that does not count any more."""
+        """Update the mirror set on bricks that were offline, and delete their stale mirrors."""
         said = self._said
         for brick, folder in here.items():
             if said is None or brick in following:
@@ -245,7 +248,7 @@ class MetadataMirrors:
             if folder.read_set() != said and not self._write_set(brick, folder, said):
                 continue
             if not folder.is_clear():
-                _log.info("brick %d held a metadata mirror that does not count any more: removed", brick)
+                _log.info("removed a stale metadata mirror from brick %d", brick)
                 self._clear(brick, folder)
 
     def _clear(self, brick: BrickId, folder: MirrorFolder) -> None:
@@ -268,18 +271,18 @@ class MetadataMirrors:
 
     def _check_store(self) -> None:
         if not self._folder.store.exists():
-            raise StoreFailed(f"{self._folder.store} has gone while it was in use")
+            raise StoreFailed(f"{self._folder.store} disappeared while in use")
 
-    # ---- what has rotted ----
+    # ---- corruption checks ----
 
     def verify(self, *, mend: bool) -> list[Rot]:
-        """Read the superblocks of all bricks that are here, and their mirrors. Blocks; the log goes on meanwhile."""
+        """Verify the superblock and mirror of every online brick. Blocks, but log writes continue."""
         found: list[Rot] = []
         for brick, folder in self._here().items():
             found += self._verify_superblock(brick, folder.path.parent, mend=mend)
             found += self._verify_mirror(brick, folder, mend=mend)
         if mend and any(rot.what == "mirror" for rot in found):
-            self._change()  # which writes the set anew, too
+            self._change()  # also rewrites the mirror set
         return found
 
     def _verify_superblock(self, brick: BrickId, path: Path, *, mend: bool) -> list[Rot]:
@@ -292,7 +295,7 @@ class MetadataMirrors:
 
         try:
             details = self._wal.thread_of(brick).call(examine, _ANSWER_S_MAX)
-        except (DwError, OSError) as failure:  # its disk may have died since it was found here
+        except (DwError, OSError) as failure:  # the disk may have failed since the probe
             details = [str(failure)]
         return [Rot(brick, "superblock", detail) for detail in details]
 
@@ -306,39 +309,39 @@ class MetadataMirrors:
             folder.verify_log(volume, copy.first_sequence, copy.synced_sequence)
             return folder.has_sound_set()
 
-        length = self._store_bytes() + copy.file_bytes  # a state store that has gone must cost no mirror
+        length = self._store_bytes() + copy.file_bytes  # outside the try: a missing store must not drop a mirror
         try:
             knows_the_set = self._beside_the_log(brick, read, length)
         except (DwError, OSError) as failure:
             if mend:
                 self._wal.drop(brick, str(failure))
-                self._resting.pop(brick, None)  # until it has joined again there is a mirror less
+                self._resting.pop(brick, None)  # rejoin at once: redundancy is reduced until then
             yield Rot(brick, "mirror", str(failure))
             return
         if not knows_the_set:
-            yield Rot(brick, "mirror", f"{folder.path}: the set of mirrors is damaged or missing")
+            yield Rot(brick, "mirror", f"{folder.path}: the mirror set is damaged or missing")
 
-    # ---- the steps ----
+    # ---- plan steps ----
 
     def leave(self, brick: BrickId) -> None:
-        """End a mirror that is not wanted there any more."""
-        _log.info("brick %d is no metadata mirror any more", brick)
+        """Retire a mirror that is no longer needed."""
+        _log.info("brick %d is no longer a metadata mirror", brick)
         self._wal.release(brick)
         self._lost.pop(brick, None)
 
     def begin_joining(self, brick: BrickId, cut: bytes) -> None:
-        """Keep every record from now on for a new mirror; `cut` stands for all before. Never blocks."""
+        """Start queuing records for a new mirror; the record `cut` replaces all earlier ones. Never blocks."""
         self._joining[brick] = (self._wal.queue(brick), cut, None)
 
     def fill(self, brick: BrickId) -> bool:
-        """Begin the new mirror's log. Blocks; False: it is given up."""
+        """Create the new mirror's log and write the queued records. Blocks. Returns False if the join is aborted."""
         joining = self._joining[brick]
         first, cut, _ = joining
         folder = MirrorFolder.of(self._paths()[brick])
 
         def go_on() -> None:
             if self._joining.get(brick) is not joining:
-                raise BrickFault("it was given up meanwhile")
+                raise BrickFault("the mirror's creation was aborted")
 
         def begin() -> FileWal:
             self._lock(brick, folder)
@@ -362,12 +365,12 @@ class MetadataMirrors:
         return True
 
     def follow(self, brick: BrickId) -> bool:
-        """Give the new mirror every record from now on. False: it is given up."""
+        """Start sending every record to the new mirror. Returns False if the join is aborted."""
         _, _, wal = self._joining[brick]
         if wal is not None and self._wal.follow(brick, wal):
             del self._joining[brick]
             return True
-        self._give_up(brick, "it could not keep up")
+        self._give_up(brick, "it could not keep up with the log")
         return False
 
     def _give_up(self, brick: BrickId, reason: str) -> None:
@@ -379,7 +382,7 @@ class MetadataMirrors:
         self._note_lost(brick, reason)
 
     def admit(self, brick: BrickId) -> None:
-        """Give the new mirror its snapshot, of what the state store has flushed; then it counts. Blocks."""
+        """Write a snapshot of the flushed state to the new mirror, then activate the mirror. Blocks."""
         try:
             self._take_snapshot(brick)
         except (BrickFault, CorruptStore) as failure:
@@ -387,13 +390,13 @@ class MetadataMirrors:
             return
         if self._wal.admit(brick):
             self._lost.pop(brick, None)
-            _log.info("brick %d is a metadata mirror now", brick)
+            _log.info("brick %d is now a metadata mirror", brick)
 
     def renew(self, brick: BrickId, position: int) -> None:
-        """Take a new snapshot; then the mirror's log may forget what lies before a record. Blocks.
+        """Take a new snapshot, then truncate the mirror's log before record `position`. Blocks.
 
-        Where that fails the mirror stays: the snapshot that it has and its log are whole, and it may be the
-        state store's file that cannot be read.
+        If the snapshot fails, the mirror is kept: its old snapshot and its log are intact, and the cause may be an
+        unreadable state store file.
         """
         copy = self._wal.copy_of(brick)
         if copy is None:
@@ -414,7 +417,10 @@ class MetadataMirrors:
         self._beside_the_log(brick, lambda: folder.take_snapshot(self._folder.store, volume), self._store_bytes())
 
     def _beside_the_log(self, brick: BrickId, work: Callable[[], _Result], length: int) -> _Result:
-        """Have so many bytes read or written on a brick. Raises BrickFault: it takes too long; and what `work` does."""
+        """Run `work` on the brick's snapshot thread, with a timeout scaled to `length` bytes.
+
+        Raises BrickFault on timeout, and any error that `work` raises.
+        """
         thread = self._copying.setdefault(brick, DiskThread(f"snapshot-{brick}"))
         return thread.call(work, _FILL_S_MAX + length / _COPY_BYTES_S_MIN)
 

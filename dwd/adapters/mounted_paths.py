@@ -1,6 +1,6 @@
-"""A path on a mount as a path in the volume that is mounted there, by what the kernel says is mounted where.
+"""Translation of a path on a mount to a path within the volume, using the kernel's mount table.
 
-Rules: links on the way are followed, the last is not. Nothing is asked of the file system but that.
+Symbolic links are followed in every component but the last. The file system is not accessed otherwise.
 """
 
 import os
@@ -21,27 +21,27 @@ class Mounted:
     """One line of mountinfo."""
 
     device: bytes  # major:minor
-    root: bytes  # what of the file system is mounted there: not all, after a bind mount
+    root: bytes  # the mounted subtree; a bind mount may expose only part of the file system
     point: bytes
     type: str
 
 
 def path_in_volume(path: bytes, mount_points: Collection[bytes], mountinfo: bytes | None = None) -> bytes | None:
-    """The path from the volume's root; None if it is on none of the volume's mounts."""
+    """Return the path relative to the volume's root, or None if it is not on a mount of the volume."""
     typed = os.path.abspath(path)
     parent, name = os.path.split(typed)
     real = os.path.join(os.path.realpath(parent), name)
     mounts = _parse(_MOUNTINFO.read_bytes() if mountinfo is None else mountinfo)
     ours = {mount.device for mount in mounts if mount.type == _TYPE and mount.point in mount_points}
     covering = [mount for mount in mounts if _below(real, mount.point) is not None]
-    on = max(reversed(covering), key=lambda mount: len(mount.point), default=None)  # of two at one point the later
+    on = max(reversed(covering), key=lambda mount: len(mount.point), default=None)  # the later mount wins a tie
     if on is None or on.device not in ours:
         return None
     return b"/" + b"/".join(filter(None, (on.root.strip(b"/"), _below(real, on.point))))
 
 
 def is_on_mount(path: bytes) -> bool:
-    """Whether a path, which may be absent, is on a mount of dwfs: the file systems on the way are not asked."""
+    """Return whether a path, which need not exist, is on a dwfs mount. Only the mount table is read."""
     typed = os.path.abspath(path)
     covering = [mount for mount in _parse(_MOUNTINFO.read_bytes()) if _below(typed, mount.point) is not None]
     on = max(reversed(covering), key=lambda mount: len(mount.point), default=None)
@@ -49,7 +49,7 @@ def is_on_mount(path: bytes) -> bool:
 
 
 def _below(path: bytes, point: bytes) -> bytes | None:
-    """What follows a mount point in a path; None: the path is elsewhere."""
+    """Return the part of a path below a mount point, or None if the path is not below it."""
     if path == point:
         return b""
     prefix = point.rstrip(b"/") + b"/"

@@ -1,7 +1,7 @@
-"""What can be seen of a node without asking its daemon: its folder, its process, the machine, the mounts, the logs.
+"""Node diagnostics collected without the daemon: data directory, process, machine, mounts and logs.
 
-Rules: nothing is changed, and no content of a volume is read; what cannot be read is said to be so. Any of these may
-hang where a disk does: whoever calls sees to that (dwd.adapters.bounded_children).
+Nothing is modified and no volume content is read. Unreadable items are reported as such. Any function may hang on an
+unresponsive disk, so the caller must apply a timeout (dwd.adapters.bounded_children).
 """
 
 import importlib.metadata
@@ -21,9 +21,9 @@ from dwd.model.shown import shown_name
 from dwd.model.units import MIB, NS_PER_S
 from dwd.wire.redaction import Json
 
-LOG_BYTES: Final = MIB  # of the end of each log
+LOG_BYTES: Final = MIB  # read from the end of each log
 LOGS: Final = ("dwd.log", "dwfs.log")
-_LISTED_MAX: Final = 1000  # files of a folder
+_LISTED_MAX: Final = 1000  # files listed per directory
 _LISTED: Final = ("", "wal", "store", "snapshots", "damaged", CLUSTER)
 _OF_A_PROCESS: Final = ("State", "VmPeak", "VmRSS", "VmSwap", "Threads", "FDSize", "voluntary_ctxt_switches")
 _LIBRARIES: Final = (
@@ -35,7 +35,7 @@ _FEW_BYTES: Final = 1 << 16
 
 
 def machine_facts() -> dict[str, Json]:
-    """The kernel, Python, what is installed."""
+    """Return information about the machine, the kernel, Python and the installed libraries."""
     kernel = os.uname()
     os_release = dict(re.findall(r'^(\w+)="?([^"\n]*)"?$', _read("/etc/os-release"), re.MULTILINE))
     memory = dict(re.findall(r"^(\w+):\s+(\d+) kB$", _read("/proc/meminfo"), re.MULTILINE))
@@ -72,10 +72,10 @@ def _mode(path: str) -> str:
 
 
 def process_facts(pid: int) -> dict[str, Json]:
-    """What the kernel says of a process: also of one that hangs, and where it does."""
+    """Return the /proc information of a process, including where it is blocked if it hangs."""
     status = dict(re.findall(r"^(\w+):\t(.*)$", _read(f"/proc/{pid}/status"), re.MULTILINE))
     if not status:
-        return {"pid": pid, "problem": "there is no such process, or it is somebody else's"}
+        return {"pid": pid, "problem": "the process does not exist or belongs to another user"}
     return {
         "pid": pid,
         "status": {name: status[name] for name in _OF_A_PROCESS if name in status},
@@ -87,7 +87,7 @@ def process_facts(pid: int) -> dict[str, Json]:
 
 
 def _waits(pid: int) -> dict[str, Json]:
-    """Where each thread waits in the kernel."""
+    """Return the kernel wait channel of each thread."""
     try:
         threads = sorted(os.listdir(f"/proc/{pid}/task"))[:_LISTED_MAX]
     except OSError:
@@ -103,7 +103,7 @@ def _count(folder: Path) -> int:
 
 
 def folder_facts(data: Path) -> Iterator[tuple[str, dict[str, Json]]]:
-    """Of a data folder, a file of the report after the other: what it is, what it knows, what lies in it."""
+    """Yield the report files for a data directory: its identity, cluster settings and file listing."""
     yield "identity.json", _identity(data)
     yield "cluster.json", _cluster(data)
     yield "folder.json", {"data": _shown(data), "files": {name or "top": _listed(data / name) for name in _LISTED}}
@@ -115,7 +115,7 @@ def _identity(data: Path) -> dict[str, Json]:
     except DwError as error:
         return {"problem": str(error)}
     if identity is None:
-        return {"problem": "the folder holds no volume"}
+        return {"problem": "the directory contains no volume"}
     return {
         "volume": identity.volume.hex(),
         "node": identity.node,
@@ -126,7 +126,7 @@ def _identity(data: Path) -> dict[str, Json]:
 
 
 def _cluster(data: Path) -> dict[str, Json]:
-    """Without any key."""
+    """Return the node's cluster settings, excluding all keys."""
     folder = ClusterFolder(data)
     if not folder.exists:
         return {"member": False}
@@ -145,7 +145,7 @@ def _cluster(data: Path) -> dict[str, Json]:
 
 
 def _listed(folder: Path) -> Json:
-    """Names, sizes and times of a folder's files. The names are ours; a stranger's, too, is what matters."""
+    """Return the names, sizes and times of a directory's files. Unexpected files matter and are listed too."""
     try:
         names = sorted(os.listdir(folder))
     except OSError as error:
@@ -160,7 +160,7 @@ def _listed(folder: Path) -> Json:
 
 
 def device_facts(path: Path) -> dict[str, Json]:
-    """The room of the file system that a folder lies on."""
+    """Return the capacity and free space of the file system that contains `path`."""
     try:
         found = os.statvfs(path)
     except OSError as error:
@@ -176,8 +176,8 @@ def device_facts(path: Path) -> dict[str, Json]:
 
 
 def mount_facts(paths: list[Path]) -> dict[str, Json]:
-    """Our mounts, and what the given paths lie on, as the kernel's table has it: no disk is asked."""
-    *lines, _ = _read("/proc/self/mountinfo").split("\n")  # a long table is cut off within one
+    """Return the dwfs mounts and the mounts that contain `paths`, without accessing any disk."""
+    *lines, _ = _read("/proc/self/mountinfo").split("\n")  # a long table is truncated mid-line
     rows = [line.partition(" - ") for line in lines]
     table = [(left.split(" "), right.split(" ")) for left, _, right in rows]
     ours: list[Json] = [
@@ -206,7 +206,7 @@ def _mount_row(left: list[str], right: list[str]) -> dict[str, Json]:
 
 
 def log_lines(path: Path) -> Iterator[str]:
-    """The last whole lines of a log. Raises OSError."""
+    """Yield the last complete lines of a log. Raises OSError."""
     with path.open("rb") as file:
         size = file.seek(0, os.SEEK_END)
         file.seek(max(0, size - LOG_BYTES))
@@ -215,7 +215,7 @@ def log_lines(path: Path) -> Iterator[str]:
 
 
 def _read(path: str) -> str:
-    """A small file of the kernel's; empty: it cannot be read."""
+    """Read a small system file; return an empty string if it is unreadable."""
     try:
         with open(path, "rb") as file:
             return file.read(_FEW_BYTES).decode("utf-8", "backslashreplace")

@@ -1,4 +1,4 @@
-"""What this program itself may say: the words of its sources, and where programs lie on this machine."""
+"""Index of the program's own source: its vocabulary, installation paths and fingerprint."""
 
 import builtins
 import errno
@@ -12,12 +12,12 @@ from xxhash import xxh3_64_hexdigest
 import dwd
 from dwd.wire.redaction import words
 
-_MOUNTS = "dwfs"  # the mounts' package beside this one: its logs are in the same folder
+_MOUNTS = "dwfs"  # the sibling mount package, which logs to the same directory
 _WRITE_ROWS = ("model", "namespace")
 
 
 def program_words() -> frozenset[str]:
-    """Every word of the sources, of the kernel's errors and of the names of exceptions."""
+    """Return every word in the source files, the errno messages and the built-in exception names."""
     texts = [path.read_text(encoding="utf-8") for package in _packages() for path in package.rglob("*.py")]
     texts += [f"{name} {os.strerror(number)}" for number, name in errno.errorcode.items()]
     texts += [*dir(builtins), "Traceback (most recent call last): File line in During handling of the above exception"]
@@ -25,14 +25,14 @@ def program_words() -> frozenset[str]:
 
 
 def program_places() -> Mapping[str, str]:
-    """Folders of programs, and what a report calls them."""
+    """Return the installation directories, each mapped to its placeholder in reports."""
     paths = sysconfig.get_paths()
     places = {paths["stdlib"]: "<python>", paths["purelib"]: "<packages>", paths["platlib"]: "<packages>"}
     return places | {str(package): f"<{package.name}>" for package in _packages()}
 
 
 def rows_fingerprint() -> str:
-    """Of the sources that decide the bytes of rows: they change between two versions of the program, too."""
+    """Return a hash of the sources that determine row encoding, which can differ within one version."""
     ours = next(_packages())
     sources = sorted(path for package in _WRITE_ROWS for path in (ours / package).rglob("*.py"))
     return xxh3_64_hexdigest(b"\0".join(path.read_bytes() for path in sources))

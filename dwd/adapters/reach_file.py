@@ -1,6 +1,7 @@
-"""How far a replica has gone, in the data folder (ports.ReachKeeper): read when its log is opened.
+"""The file in the data directory that holds a replica's high-water mark (ports.ReachKeeper).
 
-It is durable before anything leaves in a later term than it says, or of a longer log.
+It is read when the log is opened. It is updated durably before the replica sends any message that depends on a later
+term or a longer log than the file records.
 """
 
 import logging
@@ -18,10 +19,10 @@ _log = logging.getLogger(__name__)
 
 
 class ReachFile:
-    """One for each node; want() is for its loop, keep() for the threads that sync its log."""
+    """A node's high-water mark file. The event loop calls want(); the log's sync threads call keep()."""
 
     def __init__(self, path: Path) -> None:
-        """Blocks. Raises FormatTooNew, StoreFailed."""
+        """Read the file. Blocks. Raises FormatTooNew, StoreFailed."""
         self._path = path
         self._kept = _read(path)
         self._bound = self._kept.bound
@@ -29,28 +30,28 @@ class ReachFile:
 
     @property
     def kept(self) -> Reach:
-        """What is durable."""
+        """The durable high-water mark."""
         return self._kept
 
     @property
     def end(self) -> WalEnd:
-        """How long the log was at least."""
+        """The recorded minimum length of the log."""
         return WalEnd(self._kept.file, self._kept.length)
 
     def want(self, term: Term, *, sole: bool) -> None:
-        """What is written next is said in this term, or to nobody. Never blocks."""
+        """Set the term of the next records; `sole` means that there are no peers. Never blocks."""
         self._bound = term_bound(self._bound, term, sole=sole)
 
     def begin(self, end: WalEnd) -> None:
-        """Make durable what was wanted last, and that the log is so long now. Blocks. Raises StoreFailed."""
+        """Persist the latest term bound and `end` as the log's length. Blocks. Raises StoreFailed."""
         with self._writing:
             self._put(end)
 
     def keep(self, end: WalEnd) -> None:
-        """The same; if it was longer, it stays so: several threads sync. Blocks. Raises StoreFailed."""
+        """Like begin(), but never reduce the length, since several threads sync. Blocks. Raises StoreFailed."""
         with self._writing:
             kept, bound = self._kept, self._bound
-            if bound != kept.bound or (bound and (end.file, end.length) > (kept.file, kept.length)):  # nearly never
+            if bound != kept.bound or (bound and (end.file, end.length) > (kept.file, kept.length)):  # rare
                 self._put(max(end, self.end))
 
     def _put(self, end: WalEnd) -> None:
@@ -71,7 +72,7 @@ def _read(path: Path) -> Reach:
     except FileNotFoundError:
         return Reach()
     except CorruptIdentity as fault:
-        _log.warning("%s cannot be used, and is written anew: %s", path, fault)
+        _log.warning("%s is unusable and will be rewritten: %s", path, fault)
         return Reach()
     except OSError as error:
         raise StoreFailed(f"{path}: {error.strerror}") from error

@@ -1,20 +1,19 @@
-"""The file of the durable store: sealed rows in SQLite, and the index of the last command whose effects they hold.
+"""The SQLite file of the durable store: checksummed rows and the index of the last applied command.
 
-Theory of operation. Two connections: one reads, on the owner's thread; one writes, in one worker thread
-at a time. They share the index of SQLite's log in this process's memory (the VFS "unix-excl"), so that a
-read takes no system call for a lock, and a second process is kept out. A batch is one transaction with
-its log index in it, and synchronous=FULL makes it durable when COMMIT returns. The checkpoint that
-follows only keeps SQLite's log short: where a reader stands in its way (check() is one), the next
-one does its work, and the log grows meanwhile.
+There are two connections. The reader runs on the owner's thread, and the writer in one worker thread at a time. They
+share SQLite's WAL index in process memory (the "unix-excl" VFS), so a read needs no locking system call and other
+processes are locked out. A batch is one transaction that includes its log index, and synchronous=FULL makes it durable
+when COMMIT returns. The checkpoint that follows only keeps SQLite's WAL short. If a reader such as check() blocks it,
+the WAL grows until the next checkpoint.
 
-The writer puts many rows into one statement. SQLite then works for a while without the interpreter's
-lock; row by row, it would have to win the lock back from a busy owner each time, at up to 5 ms a row.
+The writer puts many rows into each statement, so that SQLite runs for longer without the GIL. Row by row, it would have
+to reacquire the GIL from a busy owner thread each time, at up to 5 ms per row.
 
-SQLite does not notice a byte that the disk changed, so each row is sealed with a checksum of its key and
-value, and one that does not match is never handed out.
+SQLite does not detect bit rot, so each row is sealed with a checksum of its key and value. A row that fails its
+checksum is never returned.
 
-Format 1: application_id "DWFS", user_version 1; tables kv and meta, both (k, v), with
-v = value + xxh3_64(k + value) big-endian; meta has "volume" (16 bytes) and "applied" (u64, big-endian).
+Format 1: application_id "DWFS", user_version 1; tables kv and meta, both (k, v), with v = value + xxh3_64(k + value)
+big-endian; meta has "volume" (16 bytes) and "applied" (u64, big-endian).
 """
 
 import fcntl
@@ -40,17 +39,17 @@ _SEAL_BYTES: Final = 8
 _VOLUME: Final = b"volume"
 _APPLIED: Final = b"applied"
 _index: Final = struct.Struct(">Q")
-_header: Final = struct.Struct(">16s2xBB40xI4xI")  # SQLite's: magic, who may write and read, user_version, application
+_header: Final = struct.Struct(">16s2xBB40xI4xI")  # magic, write and read versions, user_version, application_id
 _MAGIC: Final = b"SQLite format 3\0"
-_JOURNALS: Final = {1, 2}  # what SQLite knows of how a file is written; of any other it only reads, or not even that
-SQL_ERRORS: Final = (sqlite3.Error, UnicodeDecodeError)  # the second: the message quotes what is damaged
+_JOURNALS: Final = {1, 2}  # the file format versions that SQLite knows; others are read-only or unreadable
+SQL_ERRORS: Final = (sqlite3.Error, UnicodeDecodeError)  # the latter if a message quotes damaged bytes
 
-_READER_CACHE: Final = 12 * MIB  # inner pages and warm leaves: emptied by each batch, so more would not help
+_READER_CACHE: Final = 12 * MIB  # interior pages and hot leaves; each batch clears it, so more would not help
 SNAPSHOT_CACHE: Final = 4 * MIB
-_WRITER_CACHE: Final = 4 * MIB  # beyond it, a batch's changed pages go to SQLite's log early
-_STATEMENT_ROWS: Final = 256  # in one statement: some 0.7 ms of work, of which a seventh holds the interpreter's lock
-_STATEMENT_BYTES: Final = 512 * KIB  # of values in one statement, so that large ones do not pile up
-_LOCK_WAIT_S: Final = 1.0  # for a read of ours that is under way; then the checkpoint is left to the next batch
+_WRITER_CACHE: Final = 4 * MIB  # beyond this, a batch's dirty pages spill to SQLite's WAL
+_STATEMENT_ROWS: Final = 256  # per statement: about 0.7 ms of work, a seventh of it holding the GIL
+_STATEMENT_BYTES: Final = 512 * KIB  # value bytes per statement, so that large values do not accumulate
+_LOCK_WAIT_S: Final = 1.0  # wait for a running read; after that, the checkpoint is left to the next batch
 
 _SCHEMA: Final = (
     "CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID",
@@ -68,29 +67,31 @@ _SET_META: Final = "REPLACE INTO meta VALUES (?, ?)"
 
 
 class SqliteFile:
-    """An open store file. All but write(), check() and close() belong to the owner's thread."""
+    """An open store file. Only write(), check() and close() may be called outside the owner's thread."""
 
     def __init__(
         self, path: Path, reader: sqlite3.Connection, writer: sqlite3.Connection, applied_index: LogIndex
     ) -> None:
-        self.applied_index: Final = applied_index  # as it was when the file was opened
+        self.applied_index: Final = applied_index  # at the time the file was opened
         self._path = path
         self._reader = reader
         self._writer = writer
         self._write_failed = False
-        self._rows = reader.cursor()  # one for all reads: each ends before the next begins
+        self._rows = reader.cursor()  # shared by all reads, which never overlap
 
     @classmethod
     def create(cls, path: Path, volume: VolumeId) -> None:
-        """Make an empty store for a volume: whole and durable under its name, or not there. Blocks.
+        """Create an empty store for a volume, atomically and durably. Blocks.
 
         Raises:
-            VolumeMismatch: there is a store, or what is left of one.
-            StoreFailed: the disk failed us.
+            VolumeMismatch: a store, or part of one, already exists.
+            StoreFailed: the disk failed.
         """
         for taken in (path, _log_of(path)):
             if taken.exists():
-                raise VolumeMismatch(f"{taken} exists and may hold a volume's state; move it away to make a new one")
+                raise VolumeMismatch(
+                    f"{taken} exists and may hold a volume's state; move it away to create a new store"
+                )
         draft = path.with_name(path.name + ".new")
         try:
             for left_over in (draft, _log_of(draft)):
@@ -107,18 +108,18 @@ class SqliteFile:
         except SQL_ERRORS as error:
             raise _fault(path, error) from error
         except OSError as error:
-            raise StoreFailed(f"{path}: {error.strerror}; nothing was made: see to the disk and try again") from error
+            raise StoreFailed(f"{path}: {error.strerror}; nothing was created: check the disk and try again") from error
 
     @classmethod
     def open(cls, path: Path, volume: VolumeId) -> Self:
-        """Open a volume's store; what SQLite's log holds is made durable in the file. Blocks.
+        """Open a volume's store and checkpoint SQLite's WAL into the file. Blocks.
 
         Raises:
-            CorruptStore: it is missing, damaged or no store.
+            CorruptStore: the file is missing, damaged or not a store.
             FormatTooNew: a newer version wrote it.
             VolumeMismatch: it belongs to another volume.
             DataBusy: another process has it open.
-            StoreFailed: the disk failed us.
+            StoreFailed: the disk failed.
         """
         _check_header(path)
         _rewrite_log(path)
@@ -139,7 +140,7 @@ class SqliteFile:
             raise
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value of a key, or None."""
         try:
             row = self._rows.execute(_GET, (key,)).fetchone()
         except SQL_ERRORS as error:
@@ -147,7 +148,7 @@ class SqliteFile:
         return None if row is None else unseal(self._path, key, row[0])
 
     def get_all(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Those of some hundred rows that are there."""
+        """Return the rows that exist for `keys`, which may number a few hundred."""
         try:
             found = self._rows.execute(_select(len(keys)), list(map(bytearray, keys))).fetchall()
         except SQL_ERRORS as error:
@@ -155,7 +156,7 @@ class SqliteFile:
         return {key: unseal(self._path, key, sealed) for key, sealed in found}
 
     def page(self, start: bytes, end: bytes, rows_max: int, *, reverse: bool) -> list[tuple[bytes, bytes]]:
-        """The first rows of [start, end), or the last ones from the end backwards."""
+        """Return the first `rows_max` rows of [start, end), or with `reverse` the last ones in descending order."""
         try:
             found = self._rows.execute(_PAGE_REVERSE if reverse else _PAGE, (start, end, rows_max)).fetchall()
         except SQL_ERRORS as error:
@@ -163,14 +164,14 @@ class SqliteFile:
         return [(key, unseal(self._path, key, sealed)) for key, sealed in found]
 
     def keys(self, start: bytes, end: bytes, most: int) -> list[bytes]:
-        """So many keys of [start, end) at most; their rows are not looked at."""
+        """Return at most `most` keys of [start, end), without verifying their rows."""
         try:
             return [key for (key,) in self._rows.execute(_KEYS, (start, end, most)).fetchall()]
         except SQL_ERRORS as error:
             raise _fault(self._path, error) from error
 
     def count(self, start: bytes, end: bytes, most: int) -> int:
-        """How many rows of [start, end) there are, up to `most`: 100,000 are counted in some milliseconds."""
+        """Count the rows of [start, end), up to `most`. Counting 100,000 takes a few milliseconds."""
         try:
             (found,) = self._rows.execute(_COUNT, (start, end, most)).fetchone()
         except SQL_ERRORS as error:
@@ -178,10 +179,10 @@ class SqliteFile:
         return int(found)
 
     def write(self, rows: Iterable[tuple[bytes, bytes | None]], applied: LogIndex) -> None:
-        """Set rows, remove those without a value, and note the index: all of it or nothing, durably. Blocks.
+        """Write rows and the applied index in one durable transaction; a None value deletes the row. Blocks.
 
         Raises:
-            StoreFailed: not durable; the process must end, for what the disk holds is now uncertain.
+            StoreFailed: the write is not durable. The process must exit, because the state on disk is unknown.
         """
         run = self._writer.execute
         try:
@@ -196,13 +197,13 @@ class SqliteFile:
             raise _fault(self._path, error) from error
 
     def replace(self, path: Path, volume: VolumeId) -> LogIndex:
-        """Put the content of another file in the place of all that is here, durably, or change nothing. Blocks.
+        """Replace the store's content with that of another file, atomically and durably. Blocks.
 
-        The reader sees what was until then. Returns the index of the last command whose effects are in it.
+        The reader sees the old content until the replacement commits. Returns the new applied index.
 
         Raises:
-            CorruptStore, VolumeMismatch, FormatTooNew: that file is no state of this volume.
-            StoreFailed: not durable; the process must end.
+            CorruptStore, VolumeMismatch, FormatTooNew: the file is not a usable store of this volume.
+            StoreFailed: the replacement is not durable; the process must exit.
         """
         _check_header(path)
         try:
@@ -218,7 +219,7 @@ class SqliteFile:
         return applied
 
     def check(self) -> list[str]:
-        """Read everything, and say what is wrong with SQLite's structure or with a row. Blocks."""
+        """Read the whole file and return any problems in SQLite's structure or in the rows. Blocks."""
         try:
             with closing(_connect(self._path, "ro", _READER_CACHE)) as connection:
                 verdict = [
@@ -242,11 +243,11 @@ class SqliteFile:
         self._writer.close()
 
 
-_REMEDY: Final = "bring it back from a backup or another copy of the metadata; do not make a new one over it"
+_REMEDY: Final = "restore it from a backup or another copy of the metadata; do not create a new store over it"
 
 
 def _connect(path: Path, mode: str, cache_bytes: int) -> sqlite3.Connection:
-    """Open a connection; it touches the file, so that one which is no database fails here."""
+    """Open a connection and access the file, so that a file that is not a database fails here."""
     connection = sqlite3.connect(
         f"file:{quote(os.fsencode(path))}?mode={mode}&vfs=unix-excl",
         uri=True,
@@ -258,7 +259,7 @@ def _connect(path: Path, mode: str, cache_bytes: int) -> sqlite3.Connection:
     try:
         for setting in (
             f"cache_size = {-cache_bytes // KIB}",
-            "mmap_size = 0",  # a failing disk would kill us with SIGBUS
+            "mmap_size = 0",  # with mmap, a disk error would raise SIGBUS
             "temp_store = MEMORY",
             "journal_mode = WAL",
             "synchronous = FULL",
@@ -273,30 +274,30 @@ def _connect(path: Path, mode: str, cache_bytes: int) -> sqlite3.Connection:
 
 
 def connect_snapshot(path: Path, cache_bytes: int) -> sqlite3.Connection:
-    """A connection of its own for a long read transaction. Raises SQL_ERRORS."""
+    """Open a separate connection for a long read transaction. Raises SQL_ERRORS."""
     return _connect(path, "ro", cache_bytes)
 
 
 def applied_index_of(path: Path, connection: sqlite3.Connection) -> LogIndex:
-    """The last command whose effects the file holds. Raises SQL_ERRORS, CorruptStore."""
+    """Return the index of the last command applied to the file. Raises SQL_ERRORS, CorruptStore."""
     (applied,) = _index.unpack(_read_meta(path, connection, _APPLIED))
     return LogIndex(applied)
 
 
 def _check_header(path: Path) -> None:
-    """See whose file this is before SQLite may change a byte of it."""
+    """Validate the file's header before SQLite can modify the file."""
     try:
         with path.open("rb") as file:
             header = file.read(_header.size)
     except FileNotFoundError as error:
         raise CorruptStore(f"{path} is missing; {_REMEDY}") from error
     except OSError as error:
-        raise StoreFailed(f"{path}: {error.strerror}; see to the disk and start again") from error
+        raise StoreFailed(f"{path}: {error.strerror}; check the disk and restart") from error
     magic, written, read, version, application = _header.unpack(header.ljust(_header.size, b"\0"))
     if (magic, application) != (_MAGIC, _APPLICATION) or not {written, read} <= _JOURNALS:
-        raise CorruptStore(f"{path} is not a volume's state; {_REMEDY}")
+        raise CorruptStore(f"{path} is not a state store; {_REMEDY}")
     if version > FORMAT:
-        raise FormatTooNew(f"{path} has format {version} and this version knows {FORMAT}; use the newer version")
+        raise FormatTooNew(f"{path} has format {version}, but this version supports only {FORMAT}; use a newer version")
 
 
 def _rewrite_log(path: Path) -> None:
@@ -312,15 +313,17 @@ def _rewrite_log(path: Path) -> None:
                 fcntl.lockf(database, fcntl.LOCK_EX | fcntl.LOCK_NB)  # conflicts with SQLite's locks
                 rewrite_file(log)
     except BlockingIOError as error:
-        raise DataBusy(f"{path} is open in another process; stop that one") from error
+        raise DataBusy(f"{path} is open in another process; stop that process") from error
     except OSError as error:
-        raise StoreFailed(f"{log}: {error.strerror}; check the disk and start again") from error
+        raise StoreFailed(f"{log}: {error.strerror}; check the disk and restart") from error
 
 
 def _check_volume(path: Path, connection: sqlite3.Connection, volume: VolumeId) -> None:
     found = _read_meta(path, connection, _VOLUME)
     if found != volume:
-        raise VolumeMismatch(f"{path} belongs to volume {found.hex()}, not {volume.hex()}; put the right file there")
+        raise VolumeMismatch(
+            f"{path} belongs to volume {found.hex()}, not {volume.hex()}; replace it with the correct file"
+        )
 
 
 def _read_meta(path: Path, connection: sqlite3.Connection, name: bytes) -> bytes:
@@ -335,9 +338,9 @@ def _seal(key: bytes, value: bytes) -> bytes:
 
 
 def unseal(path: Path, key: object, sealed: object) -> bytes:
-    """The value in a row that came from the file. Damage can change the type of a column, too."""
+    """Verify a row's checksum and return its value. Corruption can also change a column's type."""
     if not (isinstance(key, bytes) and isinstance(sealed, bytes)):
-        raise CorruptStore(f"{path}: the row {key!r} is not of bytes; {_REMEDY}")
+        raise CorruptStore(f"{path}: row {key!r} has the wrong column type; {_REMEDY}")
     value = sealed[:-_SEAL_BYTES]
     if xxhash.xxh3_64_digest(key + value) != sealed[-_SEAL_BYTES:]:
         raise CorruptStore(f"{path}: the row {key.hex()} does not match its checksum; {_REMEDY}")
@@ -345,9 +348,10 @@ def unseal(path: Path, key: object, sealed: object) -> bytes:
 
 
 def _statements(rows: Iterable[tuple[bytes, bytes | None]]) -> Iterator[tuple[str, Sequence[bytearray]]]:
-    """The rows as few large statements, bounded in rows and bytes. No key comes twice, so their order is free.
+    """Yield a few large statements for the rows, bounded in rows and bytes.
 
-    Blobs are given as bytearrays: for each bytes object sqlite3 looks for an adapter, and makes two errors of that.
+    Keys are unique, so order does not matter. Blobs are passed as bytearrays, because for each bytes object sqlite3
+    looks for an adapter and raises two internal exceptions.
     """
     puts: list[bytearray] = []
     put_bytes = 0
@@ -383,7 +387,7 @@ def _delete(rows: int) -> str:
 
 
 def _damaged_rows(path: Path, connection: sqlite3.Connection) -> Iterator[str]:
-    """One line for each row that does not match its seal."""
+    """Yield one message for each row that fails its checksum."""
     for name in (_VOLUME, _APPLIED):
         try:
             _read_meta(path, connection, name)
@@ -397,18 +401,18 @@ def _damaged_rows(path: Path, connection: sqlite3.Connection) -> Iterator[str]:
 
 
 def _fault(path: Path, error: sqlite3.Error | UnicodeDecodeError) -> Fault | DataBusy:
-    """Say what SQLite's error means for us.
+    """Translate an SQLite error.
 
-    SQLITE_ERROR is said of a statement that does not fit the tables. Ours do, so the tables are not what they were.
+    SQLITE_ERROR means that a statement does not match the schema. The statements are fixed, so the schema is corrupt.
     """
     name = getattr(error, "sqlite_errorname", "")
     if isinstance(error, UnicodeDecodeError) or name.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_ERROR")):
         return CorruptStore(f"{path}: {error}; {_REMEDY}")
     if name.startswith("SQLITE_BUSY"):
-        return DataBusy(f"{path} is open in another process; stop that one")
+        return DataBusy(f"{path} is open in another process; stop that process")
     if name == "SQLITE_FULL":
-        return StoreFailed(f"{path}: the disk is full; make room and start again: nothing that was promised is lost")
-    return StoreFailed(f"{path}: {error}; see to the disk and start again: nothing that was promised is lost")
+        return StoreFailed(f"{path}: the disk is full; free some space and restart: no acknowledged change is lost")
+    return StoreFailed(f"{path}: {error}; check the disk and restart: no acknowledged change is lost")
 
 
 def _log_of(path: Path) -> Path:

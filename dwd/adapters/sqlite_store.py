@@ -1,14 +1,13 @@
-"""The durable store: an ordered overlay of what changed lately, in front of a SQLite file that is written behind.
+"""The durable store: an ordered in-memory overlay of recent changes over a write-behind SQLite file.
 
-Rules: all but write_flush(), quick_check() and close() belong to one thread, the owner's, and none of
-that touches the disk but a read of a row that no layer in memory knows. A batch reaches the file whole,
-with its log index, or not at all; what a crash takes from memory, the log puts again.
+All methods except write_flush(), write_replacement(), quick_check() and close() run on the owner's thread, and access
+the disk only to read rows that are not in memory. A batch reaches the file atomically with its log index. Changes that
+a crash loses from memory are replayed from the log.
 
-A read asks four places, the newest first: `pending` (changed since the last flush), `flushed` (the batch
-of the last flush: being written, and afterwards kept as a cache until the next one), the cache of rows
-read, the file. A removed key is a None in the first two, and hides the places behind. What the cache has
-of a pending key is hidden, too, and is discarded when that batch is set apart. The file is not asked for a name
-that the filter knows to be nowhere.
+A read consults four layers, newest first: `pending` (changes since the last flush), `flushed` (the last batch, while it
+is written and then as a cache until the next flush), the read cache, and the file. A deleted key is None in the first
+two layers and masks the rest. A cached value of a pending key is masked too, and is discarded when that batch begins to
+flush. The file is not read for a name that the filter reports as absent.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,11 +26,11 @@ from dwd.model.units import MIB
 from dwd.ports import StoreStatistics
 
 _CACHE_BYTES: Final = 24 * MIB  # about 80,000 inodes
-_PAGE_ROWS: Final = 256  # merged at a time by range(): most folders are one page, and a page takes well under 1 ms
+_PAGE_ROWS: Final = 256  # rows that range() merges at a time: most directories fit, and it takes well under 1 ms
 
 
 class _Flush(Enum):
-    """Where a flush stands. NONE -> BEGUN -> WRITTEN -> NONE; and a replacement: NONE -> REPLACED -> NONE."""
+    """Flush state. A flush is NONE -> BEGUN -> WRITTEN -> NONE; a replacement is NONE -> REPLACED -> NONE."""
 
     NONE = auto()
     BEGUN = auto()
@@ -40,7 +39,7 @@ class _Flush(Enum):
 
 
 class SqliteStore:
-    """Implements ports.DurableStore."""
+    """The SQLite-backed state store. Implements ports.DurableStore."""
 
     def __init__(self, file: SqliteFile, volume: VolumeId) -> None:
         self._file = file
@@ -58,44 +57,44 @@ class SqliteStore:
 
     @classmethod
     def create(cls, path: Path, volume: VolumeId) -> None:
-        """Make an empty store. Blocks. Raises VolumeMismatch if there is one, StoreFailed if the disk fails."""
+        """Create an empty store. Blocks. Raises VolumeMismatch if one exists, StoreFailed if the disk fails."""
         SqliteFile.create(path, volume)
 
     @classmethod
     def open(cls, path: Path, volume: VolumeId) -> Self:
-        """Open a store as its last durable batch left it. Blocks.
+        """Open a store as of its last durable batch. Blocks.
 
         Raises:
-            CorruptStore: it is missing, damaged or no store.
+            CorruptStore: the file is missing, damaged or not a store.
             FormatTooNew: a newer version wrote it.
             VolumeMismatch: it belongs to another volume.
             DataBusy: another process has it open.
-            StoreFailed: the disk failed us.
+            StoreFailed: the disk failed.
         """
         return cls(SqliteFile.open(path, volume), volume)
 
     @property
     def applied_index(self) -> LogIndex:
-        """The last command whose effects are in the store."""
+        """The index of the last applied command."""
         return self._applied
 
     @property
     def durable_index(self) -> LogIndex:
-        """The last command whose effects survive a power cut."""
+        """The index of the last command whose effects are durable."""
         return self._durable
 
     @property
     def pending_rows(self) -> int:
-        """Rows changed since the last flush began."""
+        """The number of rows changed since the last flush began."""
         return len(self._pending)
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of keys and values among them."""
+        """The total size of the pending keys and values."""
         return self._pending_bytes
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value of a key, or None."""
         if key in self._pending.rows:
             return self._pending.rows[key]
         if key in self._flushed.rows:
@@ -112,7 +111,7 @@ class SqliteStore:
         return value
 
     def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The value of each, or None: the file is asked once for all, and the cache is left as it is."""
+        """Return each key's value or None, with one file query and without updating the cache."""
         pending, flushed = self._pending.rows, self._flushed.rows
         unchanged = [key for key in keys if key not in pending and key not in flushed]
         self._file_reads += len(unchanged)
@@ -134,36 +133,40 @@ class SqliteStore:
             self._collected[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Remove a key; one that is not there is no error."""
+        """Delete a key. A missing key is not an error."""
         self.put(key, None)
 
     def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
-        """Rows with start <= key < end in key order, at most `limit` of them (0: all)."""
+        """Iterate over the rows with start <= key < end in key order, at most `limit` of them (0: all)."""
         rows = self._walk(start, end, min(limit, _PAGE_ROWS) or _PAGE_ROWS, reverse=False)
         return islice(rows, limit) if limit else rows
 
     def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """The row with the greatest key in [start, end), or None."""
+        """Return the row with the greatest key in [start, end), or None."""
         return next(self._walk(start, end, 1, reverse=True), None)
 
     def count_durable(self, start: bytes, end: bytes, most: int) -> int:
-        """Rows of [start, end) as the last flush left them, up to `most`."""
+        """Count the rows of [start, end) as of the last flush, up to `most`."""
         return self._file.count(start, end, most)
 
     def collect(self, rows: dict[bytes, bytes | None] | None) -> None:
-        """From now on put each change into `rows` too, a removed row as None. Without `rows`: no more."""
+        """Record every later change in `rows` too, with None for a deletion. Pass None to stop recording."""
         self._collected = rows
 
     def mark_applied(self, index: LogIndex) -> None:
-        """Say that every effect of the commands up to `index` has been put: a batch may end here."""
+        """Record that all commands up to `index` are fully applied, so a batch may end here."""
         invariant(index >= self._applied, "K1", ("applied out of order", index, self._applied))
         self._applied = index
         self._inside_batch = False
 
     def begin_flush(self) -> bool:
-        """Set the pending batch apart for write_flush(); False if there is nothing to write."""
+        """Freeze the pending batch for write_flush(). Returns False if there is nothing to write."""
         invariant(self._flush is _Flush.NONE, "K2", f"one flush at a time: {self._flush}")
-        invariant(not self._inside_batch, "K3", f"a batch ends with its index: rows were put after {self._applied}")
+        invariant(
+            not self._inside_batch,
+            "K3",
+            f"a batch must end at an applied index: rows were written after {self._applied}",
+        )
         if self._applied == self._durable:
             return False
         self._flushed, self._pending, self._pending_bytes = self._pending, RowOverlay(), 0
@@ -175,37 +178,37 @@ class SqliteStore:
         return True
 
     def write_flush(self) -> None:
-        """Make that batch durable, its index with it. Blocks: for a worker thread.
+        """Write the frozen batch and its index durably. Blocks; call it from a worker thread.
 
         Raises:
-            StoreFailed: it is not durable; the process must end.
+            StoreFailed: the batch is not durable; the process must exit.
         """
-        invariant(self._flush is _Flush.BEGUN, "K2", f"a flush is written once, after it began: {self._flush}")
+        invariant(self._flush is _Flush.BEGUN, "K2", f"a flush must be written once, after it begins: {self._flush}")
         self._file.write(self._flushed.in_order(), self._flush_index)
         self._flush = _Flush.WRITTEN
 
     def end_flush(self) -> None:
-        """Take note that the batch is durable: durable_index rises."""
-        invariant(self._flush is _Flush.WRITTEN, "K2", f"a flush ends after it was written: {self._flush}")
+        """Record that the batch is durable and advance durable_index."""
+        invariant(self._flush is _Flush.WRITTEN, "K2", f"a flush must be written before it ends: {self._flush}")
         self._durable = self._flush_index
         self._flushes += 1
         self._flushed_rows += len(self._flushed)
         self._flush = _Flush.NONE
 
     def write_replacement(self, path: str) -> None:
-        """Put the content of another file in the place of all that is durable. Blocks: for a worker thread.
+        """Replace the durable content with that of another file. Blocks; call it from a worker thread.
 
         Raises:
-            CorruptStore, VolumeMismatch, FormatTooNew: the file is no state of this volume; nothing changed.
-            StoreFailed: it is not durable; the process must end.
+            CorruptStore, VolumeMismatch, FormatTooNew: the file is not a usable store of this volume; nothing changed.
+            StoreFailed: the replacement is not durable; the process must exit.
         """
         invariant(self._flush is _Flush.NONE, "K2", f"no flush while the state is replaced: {self._flush}")
         self._flush_index = self._file.replace(Path(path), self._volume)
         self._flush = _Flush.REPLACED
 
     def end_replacement(self) -> None:
-        """Take note that all that was here is gone: nothing is pending, and the indices are those of the file."""
-        invariant(self._flush is _Flush.REPLACED, "K2", f"a replacement ends after it was written: {self._flush}")
+        """Complete a replacement: discard the overlays and caches, and adopt the new file's index."""
+        invariant(self._flush is _Flush.REPLACED, "K2", f"a replacement must be written before it ends: {self._flush}")
         self._pending, self._pending_bytes, self._flushed = RowOverlay(), 0, RowOverlay()
         self._cache = RowCache(_CACHE_BYTES)
         self._names = NameFilter(self._file.keys, ())
@@ -214,11 +217,11 @@ class SqliteStore:
         self._flush = _Flush.NONE
 
     def quick_check(self) -> list[str]:
-        """Read all of the file, and say what is wrong in it. Blocks; a flush may run meanwhile."""
+        """Read the whole file and return any problems. Blocks; a flush may run concurrently."""
         return self._file.check()
 
     def close(self) -> None:
-        """Let go of the file. What is pending is dropped: flush first, or leave it to the log. Blocks."""
+        """Close the file. Pending changes are dropped: flush first, or rely on log replay. Blocks."""
         self._file.close()
 
     def statistics(self) -> StoreStatistics:
@@ -236,7 +239,7 @@ class SqliteStore:
         )
 
     def _walk(self, start: bytes, end: bytes, rows_max: int, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Page by page, each begun past the last key of the one before: what changed meanwhile cannot confuse it."""
+        """Yield rows page by page, resuming after the last key, so that changes between pages are safe."""
         while start < end:
             page, border = self._page(start, end, rows_max, reverse=reverse)
             yield from page
@@ -248,7 +251,7 @@ class SqliteStore:
     def _page(
         self, start: bytes, end: bytes, rows_max: int, *, reverse: bool
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        """Merge the next rows of three sources, up to the border within which all are known (None: to the end)."""
+        """Merge the next rows of the three layers; return them and the key they are complete up to (None: all)."""
         sources = (
             self._file.page(start, end, rows_max, reverse=reverse),
             self._flushed.page(start, end, rows_max, reverse=reverse),

@@ -1,6 +1,7 @@
-"""Calling on unix sockets: long paths, who listens. Without trio, which takes longer to load than a command takes.
+"""Unix socket client helpers: long paths and peer credentials.
 
-Rule: a path longer than the kernel takes (107 bytes) goes through /proc/self/fd.
+This module avoids trio, which takes longer to import than a command takes to run. A path above the kernel's limit of
+107 bytes is reached through /proc/self/fd.
 """
 
 import os
@@ -16,10 +17,10 @@ _ADDRESS_BYTES_MAX: Final = 107  # sun_path has 108, the last is NUL
 
 
 def connect(folder: Path, name: str, timeout_s: int) -> socket.socket:
-    """A blocking connection to folder/name, waiting at most so long for anything.
+    """Open a blocking connection to folder/name, with a timeout of `timeout_s` for each operation.
 
     Raises:
-        OSError: as connect(2); ENOENT or ECONNREFUSED: nobody listens.
+        OSError: as connect(2); ENOENT or ECONNREFUSED means that no process is listening.
     """
     caller = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -36,13 +37,13 @@ def connect(folder: Path, name: str, timeout_s: int) -> socket.socket:
 
 
 def peer_process(connection: socket.socket) -> int:
-    """The pid of who listens at the other end; 0 if it is in another pid namespace."""
+    """Return the pid of the listening process, or 0 if it is in another pid namespace."""
     return int(UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))[0])
 
 
 @contextmanager
 def folder_opened(folder: Path) -> Iterator[int]:
-    """A descriptor that stands for a folder. Raises OSError."""
+    """Yield an O_PATH descriptor for a directory. Raises OSError."""
     folder_fd = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield folder_fd
@@ -51,7 +52,7 @@ def folder_opened(folder: Path) -> Iterator[int]:
 
 
 def address_of(folder_fd: int, path: Path) -> bytes:
-    """What to bind or connect to: the path itself where it fits, because ss(8) and lsof(8) then show it."""
+    """Return the socket address: the plain path if it fits, so that ss(8) and lsof(8) show it."""
     plain = os.fsencode(path)
     if len(plain) <= _ADDRESS_BYTES_MAX:
         return plain

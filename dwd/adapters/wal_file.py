@@ -1,10 +1,11 @@
-"""The log as a directory of numbered files: DATA/wal/0000000000000001.wal and so on.
+"""The write-ahead log as a directory of numbered files: DATA/wal/0000000000000001.wal and so on.
 
-Rules: one thread appends, another may sync meanwhile. Space is filled with zeros before it is used, so that a
-sync need not change the file's size, and a full disk is met before a record is begun. A page that a sync covers
-is never written again, except with identical bytes during recovery.
-A file that is followed by another was durable before the other got its name.
-After a failed write or sync nothing is tried again: the kernel may have dropped the data and forgotten the error.
+- One thread appends while another may sync.
+- Space is zero-filled before use, so a sync need not change the file size, and a full disk is detected before a record
+  is started.
+- A synced page is never written again, except with identical bytes during recovery.
+- Each file is durable before its successor gets its name.
+- A failed write or sync is never retried: the kernel may have dropped the data and cleared the error.
 """
 
 import errno
@@ -50,7 +51,7 @@ _REMEDY: Final = "restore the file from a mirror or a backup"
 
 @attrs.frozen
 class _Recovered:
-    """A file found at opening, and what is in it."""
+    """A log file found at startup, with its scanned content."""
 
     path: Path
     header: FileHeader
@@ -58,10 +59,10 @@ class _Recovered:
 
 
 class FileWal:
-    """The log of one node on one directory (ports.Wal)."""
+    """A node's write-ahead log in one directory (ports.Wal)."""
 
     def __init__(self, directory: Path, volume: VolumeId, files: dict[int, int], next_sequence: int, end: int) -> None:
-        """For open_wal only: `files` maps numbers to first sequences, `end` is that of the last file's records."""
+        """Use open_wal(). `files` maps file numbers to first sequences; `end` is the offset past the last record."""
         self._directory = directory
         self._volume = volume
         self._files = files
@@ -73,45 +74,45 @@ class FileWal:
         self._synced_sequence = next_sequence - 1
         # Guards the three fields that a sync and an append share: position, descriptor, sequences.
         self._lock = threading.Lock()
-        self._one_sync = threading.Lock()  # who has it does not ask for the other
+        self._one_sync = threading.Lock()  # its holder must not acquire `_lock`
         self._failed = False
 
     @property
     def appended_sequence(self) -> int:
-        """The last record that is in the file: it survives a crash of the process."""
+        """The sequence number of the last record written, which survives a process crash."""
         return self._next_sequence - 1
 
     @property
     def synced_sequence(self) -> int:
-        """The last record that survives a power cut."""
+        """The sequence number of the last record that survives a power failure."""
         return self._synced_sequence
 
     @property
     def end(self) -> WalEnd:
-        """How long it is, with what was filled for records to come."""
+        """The end of the log, including preallocated space."""
         with self._lock:
             return WalEnd(self._number, self._filled)
 
     @property
     def first_sequence(self) -> int:
-        """The first record that is kept, or will be the first."""
+        """The sequence number of the first retained record, or of the next record if the log is empty."""
         return self._files[min(self._files)]
 
     @property
     def file_bytes(self) -> int:
-        """Of its files, in full: what it may take on the disk."""
+        """The maximum disk usage of the current files, in bytes."""
         return len(self._files) * WAL_FILE_BYTES
 
     @property
     def has_failed(self) -> bool:
-        """Whether nothing can be written to it any more."""
+        """Whether the log can no longer be written."""
         return self._failed
 
     def check_there(self) -> None:
-        """See that the file that is written still has its name.
+        """Check that the current log file still exists under its name.
 
         Raises:
-            WalFault: somebody deleted or replaced it, or its folder.
+            WalFault: the file or its directory was deleted or replaced.
         """
         with self._lock:
             self._check_usable()
@@ -119,7 +120,7 @@ class FileWal:
             ours = os.fstat(self._descriptor)
         try:
             if not os.path.samestat(path.stat(), ours):
-                raise FileNotFoundError(errno.ENOENT, "it was replaced by another", str(path))
+                raise FileNotFoundError(errno.ENOENT, "the file was replaced", str(path))
         except OSError as error:
             raise self._failure("find", error) from error
 
@@ -130,7 +131,7 @@ class FileWal:
             NoSpace: the disk is full; nothing of the record was written.
             WalFault: the disk failed.
         """
-        invariant(len(payload) <= WAL_RECORD_BYTES_MAX, "W1", ("bytes of a record", len(payload)))
+        invariant(len(payload) <= WAL_RECORD_BYTES_MAX, "W1", ("record size in bytes", len(payload)))
         with self._lock:
             self._check_usable()
             try:
@@ -139,15 +140,15 @@ class FileWal:
                 raise self._failure("append to", error) from error
 
     def sync(self) -> None:
-        """Make every record appended so far survive a power cut. Blocks. Appends may go on meanwhile."""
+        """Make all records appended so far durable. Blocks; appends may continue concurrently."""
         with self._lock:
             self._check_usable()
             target = self.appended_sequence
             if self._synced_sequence == target:
                 return
-            # From here on: what is appended while the disk works must not share a page with what it makes durable.
+            # Records appended during the sync must not share a page with the records being synced.
             self._position = round_up(self._position, PAGE_BYTES)
-            # The appending thread may leave this file for the next, and close it, before the disk has finished.
+            # The appending thread may switch to the next file and close this one before the sync finishes.
             descriptor = os.dup(self._descriptor)
         try:
             self._sync_alone(descriptor)
@@ -157,7 +158,7 @@ class FileWal:
             self._synced_sequence = max(self._synced_sequence, target)
 
     def _sync_alone(self, descriptor: int) -> None:
-        """The kernel tells of a lost page once for an open file: of two syncs at a time, one would succeed."""
+        """Sync under a lock. The kernel reports a writeback error only once, so a concurrent sync would succeed."""
         with self._one_sync:
             self._check_usable()
             try:
@@ -166,7 +167,7 @@ class FileWal:
                 raise self._failure("sync", error) from error
 
     def forget_before(self, position: int) -> None:
-        """Delete the files whose records all lie before the record with this sequence number. Blocks."""
+        """Delete the files that hold only records before sequence number `position`. Blocks."""
         with self._lock:
             numbers = sorted(self._files)
             doomed = [number for number, after in pairwise(numbers) if self._files[after] <= position]
@@ -182,7 +183,7 @@ class FileWal:
             raise self._failure("delete files of", error) from error
 
     def close(self) -> None:
-        """Sync, then give the file back. After a failure there is nothing to sync, and it was told before."""
+        """Sync and close the log. After a failure, which was already reported, the sync is skipped."""
         try:
             if not self._failed:
                 self.sync()
@@ -190,7 +191,7 @@ class FileWal:
             self.abandon()
 
     def abandon(self) -> None:
-        """Give the file back as it is; nothing can be done with the log afterwards."""
+        """Close the log without syncing. It cannot be used afterward."""
         with self._lock:
             self._failed = True
             if self._descriptor >= 0:
@@ -199,11 +200,11 @@ class FileWal:
 
     def _check_usable(self) -> None:
         if self._failed:
-            raise WalFault(f"the log in {self._directory} has failed before and is not written to again")
+            raise WalFault(f"the log in {self._directory} failed earlier and accepts no more writes")
 
     def _failure(self, action: str, error: OSError) -> WalFault:
         self._failed = True
-        return WalFault(f"could not {action} the log in {self._directory}: {error}; dwd ends")
+        return WalFault(f"could not {action} the log in {self._directory}: {error}; dwd is exiting")
 
     def _append(self, payload: bytes) -> None:
         end = self._position + framed_length(len(payload))
@@ -218,7 +219,7 @@ class FileWal:
         self._next_sequence += 1
 
     def _fill(self, end: int) -> None:
-        """Zero the file up to a whole step behind `end`. What was filled when the disk got full stays of use."""
+        """Zero-fill to the next FILL_BYTES boundary at or after `end`. On a full disk, a partial fill is usable."""
         goal = min(round_up(end, FILL_BYTES), WAL_FILE_BYTES)
         while self._filled < goal:
             try:
@@ -228,7 +229,7 @@ class FileWal:
                     raise
                 if self._filled >= end:
                     return
-                raise NoSpace(f"no room for the log in {self._directory}: free some space there") from error
+                raise NoSpace(f"no space left for the log in {self._directory}: free some space there") from error
 
     def _begin_next_file(self) -> None:
         self._sync_alone(self._descriptor)
@@ -239,7 +240,7 @@ class FileWal:
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            raise NoSpace(f"no room for the log in {self._directory}: free some space there") from error
+            raise NoSpace(f"no space left for the log in {self._directory}: free some space there") from error
         os.close(self._descriptor)
         self._descriptor = os.open(_path(self._directory, number), os.O_RDWR | os.O_CLOEXEC)
         self._files[number] = first
@@ -249,26 +250,26 @@ class FileWal:
 
 
 def open_wal(directory: Path, volume: VolumeId) -> tuple[FileWal, Iterator[tuple[int, bytes]]]:
-    """Open the log in a directory, or begin one in an empty directory, and hand back its records in order.
+    """Open the log in a directory, creating it if there is none, and return it with its records in order.
 
-    Everything is checked before this returns; a torn tail is zeroed. What is handed back is durable.
+    The whole log is verified first, and a torn tail is zeroed. The returned records are durable.
 
     Raises:
-        CorruptWal: a record that may have been acknowledged is damaged; the text names file and byte.
-        VolumeMismatch, FormatTooNew: the files are not ours to touch.
+        CorruptWal: a record that may have been acknowledged is damaged; the message gives the file and offset.
+        VolumeMismatch, FormatTooNew: the files belong to another volume or a newer version.
         WalFault: the disk failed.
-        NoSpace: there is no room to begin a log.
+        NoSpace: there is not enough free space to create a log.
     """
     with _opening(directory):
         return _open(directory, volume)
 
 
 def begin_wal(directory: Path, volume: VolumeId, first_sequence: int) -> FileWal:
-    """Begin a log in an empty directory whose first record will have this sequence number. Blocks.
+    """Create a log in an empty directory, starting at `first_sequence`. Blocks.
 
     Raises:
         WalFault: the disk failed.
-        NoSpace: there is no room to begin a log.
+        NoSpace: there is not enough free space to create a log.
     """
     with _opening(directory):
         directory.mkdir(mode=0o700, exist_ok=True)
@@ -277,7 +278,7 @@ def begin_wal(directory: Path, volume: VolumeId, first_sequence: int) -> FileWal
 
 
 def records_after(directory: Path, volume: VolumeId, sequence: int) -> Iterator[tuple[int, bytes]]:
-    """The records behind this one, in order. Blocks. Raises as open_wal()."""
+    """Yield the records after `sequence`, in order. Blocks. Raises as open_wal()."""
     with _opening(directory):
         for path in sorted(directory.glob(f"*{_SUFFIX}")):
             for found, payload in _payloads([_recover(path, volume)]):
@@ -286,22 +287,24 @@ def records_after(directory: Path, volume: VolumeId, sequence: int) -> Iterator[
 
 
 def check_end(directory: Path, volume: VolumeId, end: WalEnd) -> None:
-    """See that the log is not shorter than it was: what was acknowledged would be gone unseen. Blocks.
+    """Check that the log has not shrunk, which would silently lose acknowledged records. Blocks.
 
-    Only one of several members knows an `end`, and it syncs each record before it writes the next.
+    Only a member of a multi-node group records an `end`, and it syncs each record before writing the next.
 
     Raises:
-        CorruptWal: a file was cut, or is missing, or the last record was overwritten.
+        CorruptWal: a file is truncated or missing, or the last record was overwritten.
         VolumeMismatch, FormatTooNew, WalFault: as open_wal().
     """
     last = max((path.name for path in directory.glob(f"*{_SUFFIX}")), default="")
     path = _path(directory, end.file)
     if not end.file:
         return
-    if last <= path.name:  # a file that is followed by another is judged by what is in both
+    if last <= path.name:  # a file with a successor is checked against that successor instead
         length = path.stat().st_size if last == path.name else 0
         if length < end.length:
-            raise CorruptWal(f"{path}: byte {length}: the log ends here, and was {end.length} bytes long; it was cut")
+            raise CorruptWal(
+                f"{path}: byte {length}: the log ends here but was {end.length} bytes long; it was truncated"
+            )
     with _opening(directory):
         _check_last_record(directory / last, volume)
 
@@ -316,7 +319,7 @@ def _check_last_record(path: Path, volume: VolumeId) -> None:
 
 
 def has_wal(directory: Path) -> bool:
-    """Whether there is a file of a log. Blocks."""
+    """Return whether the directory contains a log file. Blocks."""
     return any(directory.glob(f"*{_SUFFIX}"))
 
 
@@ -326,7 +329,7 @@ def _opening(directory: Path) -> Iterator[None]:
         yield
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise NoSpace(f"no room for the log in {directory}: free some space there") from error
+            raise NoSpace(f"no space left for the log in {directory}: free some space there") from error
         raise WalFault(f"could not open the log in {directory}: {error}") from error
 
 
@@ -356,9 +359,9 @@ def _recover(path: Path, volume: VolumeId) -> _Recovered:
 def _parse(path: Path, data: bytes, volume: VolumeId) -> _Recovered:
     header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
     if len(data) > WAL_FILE_BYTES:
-        raise CorruptWal(f"{path}: byte {WAL_FILE_BYTES}: the file goes on, and none is longer; {_REMEDY}")
+        raise CorruptWal(f"{path}: byte {WAL_FILE_BYTES}: the file exceeds the maximum log file size; {_REMEDY}")
     if path.name != _name(header.number):
-        raise CorruptWal(f"{path}: byte 0: the file's header says that it is {_name(header.number)}")
+        raise CorruptWal(f"{path}: byte 0: the header identifies this file as {_name(header.number)}")
     content = scan(data, header.first_sequence, header.number)
     if content.tail is Tail.DAMAGED:
         raise CorruptWal(f"{path}: byte {content.bad_offset}: {_damage(content)}")
@@ -366,7 +369,7 @@ def _parse(path: Path, data: bytes, volume: VolumeId) -> _Recovered:
 
 
 def _check_order(files: list[_Recovered]) -> None:
-    """A file that is followed by another is whole, and no file between them is missing."""
+    """Check that no file is missing and that every file but the last is complete."""
     for file, following in pairwise(files):
         if following.header.number != file.header.number + 1:
             raise CorruptWal(f"{file.path}: byte 0: the next file, {_name(file.header.number + 1)}, is missing")
@@ -416,7 +419,7 @@ def _payloads(files: list[_Recovered]) -> Iterator[tuple[int, bytes]]:
 
 
 def _create_file(directory: Path, header: FileHeader) -> None:
-    """Make a file that has its name only after its header is durable."""
+    """Create a log file, giving it its final name only after its header is durable."""
     unnamed = directory / _UNNAMED
     descriptor = os.open(unnamed, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:

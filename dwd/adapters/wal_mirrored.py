@@ -1,13 +1,12 @@
-"""The log and its mirrors: every record goes to the data folder and to bricks on other devices (ports.Wal).
+"""The mirrored WAL: every record goes to the data directory and to bricks on other devices (ports.Wal).
 
-Rules: the data folder's own log comes first, and its failure ends the process: what was acknowledged is on the
-mirrors, and the next start restores it from there. A mirror's disk is written by a thread of its own: one that fails,
-or takes longer than a disk may, is dropped and the log goes on without it. A sync returns when the own log and every
-mirror that counts are on stable storage, and when the set of those that count is: a copy that missed something must
-never pass for a whole one.
+The local log in the data directory is written first, and its failure terminates the process. Acknowledged records are
+on the mirrors, and the next start restores them from there. Each mirror has its own writer thread. A mirror that fails
+or times out is dropped, and the log continues without it. A sync returns once the local log, every active mirror and
+the mirror set itself are on stable storage, so a mirror that missed a record is never taken for a complete one.
 
-A brick becomes a mirror in steps, while the log goes on: queue() keeps what is appended for it, fill() writes the
-queue to its new log, follow() gives it every record from then on, admit() lets it count.
+A brick becomes a mirror in steps, while appends continue: queue() buffers new records for it, fill() writes the buffer
+to its new log, follow() sends it every later record, and admit() makes it active.
 """
 
 import logging
@@ -28,8 +27,8 @@ from dwd.model.ids import BrickId
 from dwd.model.units import MIB
 from dwd.ports import WalEnd
 
-QUEUE_BYTES_MAX: Final = 32 * MIB  # drop: a brick that cannot keep up is no mirror
-_SYNC_S_MAX: Final = 10.0  # drop: a disk that works takes less, and whoever fsyncs waits for all of them
+QUEUE_BYTES_MAX: Final = 32 * MIB  # a mirror that falls further behind is dropped
+_SYNC_S_MAX: Final = 10.0  # a slower mirror is dropped, because every fsync waits for all mirrors
 
 _log = logging.getLogger(__name__)
 
@@ -38,16 +37,16 @@ Publish = Callable[[], Collection[BrickId]]
 
 @attrs.define
 class _Queue:
-    """What a mirror must still write: records by their sequence numbers. One thread puts, another takes."""
+    """The records, with sequence numbers, that a mirror has yet to write. One producer and one consumer."""
 
     records: deque[tuple[int, bytes]] = attrs.field(factory=deque)
     bytes_put: int = 0
     bytes_taken: int = 0
-    is_over: bool = False  # it got too long, or nobody wants it written any more
+    is_over: bool = False  # the queue overflowed or was cancelled
 
     @property
     def bytes_waiting(self) -> int:
-        """How much there is."""
+        """The number of payload bytes queued."""
         return self.bytes_put - self.bytes_taken
 
     def put(self, sequence: int, payload: bytes) -> None:
@@ -58,19 +57,19 @@ class _Queue:
             self.bytes_put += len(payload)
 
     def write_to(self, wal: FileWal) -> None:
-        """Write all that is there. Blocks. Raises as FileWal.append()."""
+        """Write all queued records. Blocks. Raises as FileWal.append()."""
         while self.records and not self.is_over:
             sequence, payload = self.records[0]
-            wal.append(payload)  # what it refuses stays, for the next sync to try or to tell
+            wal.append(payload)  # on failure the record stays queued; the next sync retries or reports it
             self.records.popleft()
             self.bytes_taken += len(payload)
             ends = (wal.appended_sequence, sequence)
-            invariant(ends[0] == ends[1], "W3", f"a mirror has the records of the log: {ends}")
+            invariant(ends[0] == ends[1], "W3", f"a mirror must have the same records as the log: {ends}")
 
 
 @attrs.define(eq=False)
 class _Copy:
-    """A mirror that gets every record."""
+    """A mirror that receives every record."""
 
     wal: FileWal
     thread: DiskThread
@@ -78,7 +77,7 @@ class _Copy:
     is_writing: bool = False
 
     def take(self, sequence: int, payload: bytes) -> bool:
-        """Have a record written, now: a killed process loses what it has not written. False: too many wait."""
+        """Queue a record and start writing at once, since a crash loses the queue. Returns False on overflow."""
         self.queue.put(sequence, payload)
         if not self.is_writing:
             self.is_writing = True
@@ -86,17 +85,17 @@ class _Copy:
         return not self.queue.is_over
 
     def begin_sync(self) -> "Future[None]":
-        """Have all that it was given made durable."""
+        """Start making all queued records durable."""
         return self.thread.submit(self._sync)
 
     def end(self) -> "Future[None]":
-        """Write nothing more, and give the files back once the disk lets go of them."""
+        """Stop writing, and close the files once pending disk I/O completes."""
         self.queue.is_over = True
         return self.thread.submit(self.wal.abandon)
 
     def _write(self) -> None:
         self.is_writing = False
-        with suppress(DwError):  # the next sync says so
+        with suppress(DwError):  # the next sync reports the error
             self.queue.write_to(self.wal)
 
     def _sync(self) -> None:
@@ -106,11 +105,11 @@ class _Copy:
 
 
 class MirroredWal:
-    """One log on several devices."""
+    """A write-ahead log replicated on several devices."""
 
     def __init__(self, own: FileWal, copies: Mapping[BrickId, FileWal], published: frozenset[BrickId]) -> None:
-        """`copies` end where `own` ends. `published` is what the disks say who counts."""
-        self.own = own  # the data folder's
+        """`copies` must end at the same record as `own`. `published` is the mirror set recorded on disk."""
+        self.own = own  # the local log, in the data directory
         self._threads: dict[BrickId, DiskThread] = {}
         self._copies = {brick: _Copy(wal, self.thread_of(brick)) for brick, wal in copies.items()}
         self._counting = frozenset(self._copies)
@@ -118,55 +117,55 @@ class MirroredWal:
         self._published = published
         self._publish: Publish = tuple
         self._publishing = threading.Lock()
-        self._lock = threading.Lock()  # guards the sets above: a sync's thread drops what fails
-        self._given = own.appended_sequence  # the last record that all copies have or will write
+        self._lock = threading.Lock()  # guards the sets above: a syncing thread drops failed mirrors
+        self._given = own.appended_sequence  # the last record written or queued on every mirror
         self._synced = own.synced_sequence if self._counting == published else 0
         self.lost: Callable[[BrickId, str], None] = lambda _, __: None
         for brick, wal in copies.items():
             self._check_even(brick, wal)
 
     def publish_with(self, publish: Publish) -> None:
-        """Set what makes `counting` durable; it returns those mirrors that would not take it."""
+        """Set the callback that persists `counting` and returns the mirrors where that failed."""
         self._publish = publish
 
     @property
     def appended_sequence(self) -> int:
-        """The last record that is in the own log: it survives a crash of the process."""
+        """The sequence number of the last record in the local log, which survives a process crash."""
         return self.own.appended_sequence
 
     @property
     def synced_sequence(self) -> int:
-        """The last record that survives a power cut, on every copy that counts."""
+        """The sequence number of the last record that is durable locally and on every active mirror."""
         return self._synced
 
     @property
     def end(self) -> WalEnd:
-        """Of the data folder's own log."""
+        """The end of the local log."""
         return self.own.end
 
     @property
     def counting(self) -> frozenset[BrickId]:
-        """The mirrors that hold everything."""
+        """The active mirrors, which hold a complete copy of the metadata."""
         return self._counting
 
     def append(self, payload: bytes) -> None:
-        """Add one record.
+        """Append one record.
 
         Raises:
-            NoSpace: the data folder's disk is full; nothing was written.
+            NoSpace: the data directory's disk is full; nothing was written.
             WalFault: that disk failed.
         """
         self.own.append(payload)
         sequence = self.own.appended_sequence
         for brick, copy in tuple(self._copies.items()):
             if not copy.take(sequence, payload):
-                self._drop(brick, f"more than {QUEUE_BYTES_MAX // MIB} MiB wait for its disk", copy)
+                self._drop(brick, f"more than {QUEUE_BYTES_MAX // MIB} MiB of writes are queued for its disk", copy)
         for queue in self._queues.values():
             queue.put(sequence, payload)
         self._given = sequence
 
     def sync(self) -> None:
-        """Make every record appended so far survive a power cut. Blocks."""
+        """Make all records appended so far durable. Blocks."""
         target = self._given
         begun = [(brick, copy, copy.begin_sync()) for brick, copy in tuple(self._copies.items())]
         self.own.sync()
@@ -186,19 +185,19 @@ class MirroredWal:
             self._drop(brick, str(failure), copy)
 
     def _settle(self) -> None:
-        """Make durable who counts, if that has changed. Whoever cannot take the word does not count."""
+        """Persist the mirror set if it changed, and drop any mirror where it cannot be written."""
         with self._publishing:
             while (counting := self._counting) != self._published:
                 for brick in self._publish():
-                    self._drop(brick, "the set of mirrors could not be written there")
+                    self._drop(brick, "the mirror set could not be written to the brick")
                 self._published = counting
 
     def forget_before(self, position: int) -> None:
-        """Let the data folder's own log forget; a mirror forgets what its own snapshot holds. Blocks."""
+        """Truncate the local log before `position`. Mirrors are truncated at their own snapshots. Blocks."""
         self.own.forget_before(position)
 
     def close(self) -> None:
-        """Sync, then give the files back."""
+        """Sync and close the local log and all mirrors."""
         try:
             if not self.own.has_failed:
                 self.sync()
@@ -212,38 +211,38 @@ class MirroredWal:
 
     @property
     def following(self) -> frozenset[BrickId]:
-        """The mirrors that get every record; some may lack their snapshot still."""
+        """The mirrors that receive every record, including those that have no snapshot yet."""
         return frozenset(self._copies)
 
     def thread_of(self, brick: BrickId) -> DiskThread:
-        """Where all is done that writes the log on a brick, one thing after the other."""
+        """Return the thread that serializes log writes on a brick."""
         return self._threads.setdefault(brick, DiskThread(f"mirror-{brick}"))
 
     def copy_of(self, brick: BrickId) -> FileWal | None:
-        """The log on a brick."""
+        """Return the log on a brick, or None if the brick is not a mirror."""
         copy = self._copies.get(brick)
         return None if copy is None else copy.wal
 
     def drop(self, brick: BrickId, reason: str) -> None:
-        """Go on without a mirror: it failed."""
+        """Remove a mirror that has failed."""
         self._drop(brick, reason)
 
     def release(self, brick: BrickId) -> None:
-        """Go on without a mirror: it is not wanted any more."""
+        """Remove a mirror that is no longer needed."""
         self._take_out(brick, None)
 
     def queue(self, brick: BrickId) -> int:
-        """Keep what is appended from now on for a new mirror; returns the last record before."""
+        """Start queuing records for a new mirror; return the sequence number of the last record not queued."""
         self._queues[brick] = _Queue()
         return self.appended_sequence
 
     def fill(self, brick: BrickId, wal: FileWal) -> None:
-        """Write what was kept to the new mirror's log. Blocks; appends go on. Raises as FileWal.append()."""
+        """Write the queued records to the new mirror's log. Blocks; appends continue. Raises as FileWal.append()."""
         self._queues[brick].write_to(wal)
         wal.sync()
 
     def follow(self, brick: BrickId, wal: FileWal) -> bool:
-        """Give the new mirror every record from now on; False if it could not keep up."""
+        """Start sending every record to the new mirror. Returns False if its queue overflowed."""
         queue = self._queues.pop(brick)
         if queue.is_over:
             return False
@@ -252,13 +251,13 @@ class MirroredWal:
         return True
 
     def give_up(self, brick: BrickId) -> None:
-        """Keep nothing more for a mirror in the making."""
+        """Stop queuing records for a joining mirror."""
         queue = self._queues.pop(brick, None)
         if queue is not None:
             queue.is_over = True
 
     def admit(self, brick: BrickId) -> bool:
-        """Let a mirror that follows and has its snapshot count. Blocks; False if it was lost meanwhile."""
+        """Activate a following mirror that has its snapshot. Blocks. Returns False if it was dropped meanwhile."""
         self.sync()
         with self._lock:
             if brick not in self._copies:
@@ -269,7 +268,7 @@ class MirroredWal:
 
     def _drop(self, brick: BrickId, reason: str, failed: _Copy | None = None) -> None:
         if self._take_out(brick, failed):
-            _log.error("the metadata mirror on brick %d is lost, and the log goes on without it: %s", brick, reason)
+            _log.error("lost the metadata mirror on brick %d; the log continues without it: %s", brick, reason)
             self.lost(brick, reason)
 
     def _take_out(self, brick: BrickId, failed: _Copy | None) -> bool:
@@ -284,4 +283,6 @@ class MirroredWal:
 
     def _check_even(self, brick: BrickId, wal: FileWal) -> None:
         ends = (wal.appended_sequence, self.own.appended_sequence)
-        invariant(ends[0] == ends[1], "W3", f"the mirror on brick {brick} and the log end alike: {ends}")
+        invariant(
+            ends[0] == ends[1], "W3", f"the mirror on brick {brick} and the log must end at the same record: {ends}"
+        )

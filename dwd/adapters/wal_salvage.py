@@ -1,11 +1,13 @@
-"""What is left of a replica's damaged log, if that is enough: if all that the damage took is in its state store.
+"""Salvage of a replica's damaged log when the state store already covers every lost record.
 
-Theory of operation. A damaged record may have been acknowledged, and a node that forgot what it promised could vote for
-a leader who lacks it: so what comes behind damage is worth nothing by itself. But the state store has the effects of
-every entry up to its own index for good, and every record carries the whole hard state. So a log may begin anew with
-the first sound record behind the damage, provided that it holds an entry that the state store has: then nothing that
-was promised is missing. The log keeps entries that long that most damage is of this kind. Of any other, the node may
-have lost what it promised: it goes on without a say (log_recovering.py), or not at all.
+A damaged record may have been acknowledged, and a node that lost it could vote for a leader that lacks it. The records
+after the damage are therefore not sufficient on their own. However, the state store durably holds the effects of every
+entry up to its applied index, and every record carries the full hard state. The log can thus restart at the first
+intact record after the damage, provided that it holds an entry that the state store has applied: no acknowledged entry
+is then missing.
+
+The log retains entries long enough that most damage is of this kind. After any other damage the node may have lost
+acknowledged entries, so it continues without voting (dwd.adapters.log_recovering) or does not start.
 """
 
 from collections.abc import Iterator
@@ -23,13 +25,13 @@ from dwd.raft.record import Recovery
 
 
 def sound_records(directory: Path, volume: VolumeId) -> list[tuple[int, bytes]]:
-    """The records behind the last damage, without a gap, up to the end of the log. Blocks.
+    """Return the contiguous records from the last damage to the end of the log. Blocks.
 
-    None, if it ends with damage.
+    The list is empty if the log ends with damage.
 
     Raises:
         OSError: a file cannot be read.
-        VolumeMismatch, FormatTooNew: it is not ours to touch.
+        VolumeMismatch, FormatTooNew: a file belongs to another volume or a newer version.
     """
     found: list[tuple[int, bytes]] = []
     for path in sorted(directory.glob("*.wal"), reverse=True):
@@ -50,7 +52,7 @@ def sound_records(directory: Path, volume: VolumeId) -> list[tuple[int, bytes]]:
 
 
 def whole_parts(directory: Path, volume: VolumeId) -> list[list[tuple[int, bytes]]]:
-    """The records between the damages, each part without a gap. Blocks. Raises as sound_records()."""
+    """Return each contiguous run of intact records. Blocks. Raises as sound_records()."""
     return wal_frame.whole_parts(_readable(directory, volume))
 
 
@@ -63,9 +65,10 @@ def _readable(directory: Path, volume: VolumeId) -> Iterator[tuple[bytes, int, i
 
 
 def is_enough(records: list[tuple[int, bytes]], applied: LogIndex) -> bool:
-    """Whether a replica may go on with these records and a state store that has applied so much.
+    """Return whether a replica can continue with these records and a state store at index `applied`.
 
-    In a group of one nobody waits for it, and whoever put the log on a failing disk shall hear of it.
+    Always False for a single-node group: no peer is waiting for the node, and the operator should learn of the failing
+    disk.
     """
     recovery = Recovery(drop_to=applied)
     try:
@@ -79,7 +82,7 @@ def is_enough(records: list[tuple[int, bytes]], applied: LogIndex) -> bool:
 
 
 def begin_anew(directory: Path, volume: VolumeId, records: list[tuple[int, bytes]]) -> None:
-    """Write a log of these records into an empty folder. Blocks. Raises WalFault, NoSpace."""
+    """Write these records as a new log in an empty directory. Blocks. Raises WalFault, NoSpace."""
     make_directories(directory)
     wal = begin_wal(directory, volume, records[0][0])
     try:
