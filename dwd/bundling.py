@@ -24,10 +24,11 @@ from dwd.adapters.bounded_children import Said, perform_bounded
 from dwd.adapters.cluster_folder import CLUSTER, CLUSTER_NEW
 from dwd.adapters.program_words import program_places, program_words
 from dwd.codec.undecodable import UNDECODABLE
-from dwd.config import CONFIG_NAME, ServeOptions, program_version, read_config, with_config
+from dwd.config import CONFIG_NAME, ServeOptions, read_config, with_config
 from dwd.model.errors import BadConfig, DwError, StoreFailed
 from dwd.model.shown import read_name, shown_name
 from dwd.model.units import MIB
+from dwd.version import program_version
 from dwd.wire.admin import ADMIN_PROTOCOL, Failed, Progress
 from dwd.wire.redaction import Json, Redactor
 from dwd.wire.verb import AnyVerb

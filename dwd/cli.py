@@ -21,7 +21,7 @@ import msgspec
 from dwd.adapters.admin_client import AdminConnection, NotRunning, Process, open_admin
 from dwd.adapters.background import start_background
 from dwd.adapters.mounted_paths import path_in_volume
-from dwd.config import CONFIG_NAME, ServeOptions, default_data, program_version, with_config
+from dwd.config import CONFIG_NAME, ServeOptions, default_data, with_config
 from dwd.gateways.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.gateways.terminal import (
     confirm,
@@ -37,6 +37,7 @@ from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.shown import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.printing import BUG, FAULT, end_with_bug, failure_json, run_command, written
+from dwd.version import program_version
 from dwd.wire.admin import ADMIN_PROTOCOL, Failed, Progress, failed
 from dwd.wire.reports import ConfigReport, Report, StartReport, StatusReport, StopReport, VersionReport
 from dwd.wire.reports_cluster import TokenReport

@@ -4,10 +4,8 @@ The command line overrides DATA/dwd.toml, which overrides the defaults. All valu
 rejected with an error that names the key and the file.
 """
 
-import importlib.metadata
 import os
 from collections.abc import Callable
-from functools import cache
 from pathlib import Path
 from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 
@@ -41,7 +39,6 @@ METRICS_INTERVAL_S: Final = (0.5, 3600.0)
 _TRACE_SLOW_MS: Final = 1000.0
 TRACE_SLOW_MS: Final = (1.0, 3_600_000.0)
 _LAG_S_MAX: Final = 7 * 24 * HOUR_S
-_DISTRIBUTION: Final = "datawarehouse-fs"
 
 
 @attrs.frozen
@@ -209,15 +206,6 @@ def default_data() -> Path:
     """Return the default data directory."""
     named = os.environ.get(DATA_VARIABLE)
     return Path(named) if named else Path.home() / ".local/share/dwfs"
-
-
-@cache
-def program_version() -> str:
-    """Return the version of the installed package."""
-    try:
-        return importlib.metadata.version(_DISTRIBUTION)
-    except importlib.metadata.PackageNotFoundError:
-        return "0+not-installed"  # running from a source checkout
 
 
 def read_config(data: Path) -> ConfigFile:

@@ -23,7 +23,7 @@ from dwd.adapters.unix_listening import peer_of
 from dwd.adapters.wall_clock import FileClock, SystemClock
 from dwd.beginning import Beginning
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.config import ServeOptions, program_version
+from dwd.config import ServeOptions
 from dwd.gateways.mount_services import MountServices
 from dwd.model.cluster import Area
 from dwd.model.ids import BrickId
@@ -85,6 +85,7 @@ from dwd.services.watch.symptoms import lost_mirror_symptoms
 from dwd.services.watch.tracing import Tracing
 from dwd.serving import Answering, served_to_nodes
 from dwd.serving_cluster import ClusterServices
+from dwd.version import program_version
 
 _CATCH_UP_S = 0.05  # delay before a follower retries a read for which its state may be stale
 

@@ -25,7 +25,7 @@ from dwd.adapters.sqlite_store import SqliteStore
 from dwd.adapters.volume_making import check_same, make_bricks, open_bricks, plan_volume
 from dwd.adapters.wall_clock import BootClock, SystemClock
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.config import ServeOptions, keep_choices, program_version
+from dwd.config import ServeOptions, keep_choices
 from dwd.connecting import Ground, Node, connect
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import CorruptStore
@@ -38,6 +38,7 @@ from dwd.services.bricks.bricks import Bricks
 from dwd.services.consensus.consensus import Consensus
 from dwd.services.consensus.replicas import LEASE_NS, Replicas
 from dwd.services.watch.tracing import Tracing
+from dwd.version import program_version
 
 _log = logging.getLogger("dwd")
 _STOP_S_MAX = 20.0

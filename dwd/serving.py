@@ -8,7 +8,6 @@ from time import monotonic
 import attrs
 
 from dwd.codec.budget import Budget
-from dwd.config import program_version
 from dwd.gateways.admin import Served, ShowProgress, serve_verb
 from dwd.model.errors import NotServed, Refusal
 from dwd.model.ids import BrickId
@@ -31,6 +30,7 @@ from dwd.services.watch.measuring import Measuring
 from dwd.services.watch.overview import Overview
 from dwd.serving_cluster import ClusterServices, served_cluster, served_for_peers
 from dwd.serving_upkeep import led_upkeep, with_the_leader
+from dwd.version import program_version
 from dwd.wire import verbs, verbs_bricks, verbs_health, verbs_metrics, verbs_overview, verbs_protection
 from dwd.wire.admin import ADMIN_PROTOCOL
 from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Reading

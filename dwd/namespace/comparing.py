@@ -20,7 +20,7 @@ from dwd.model.region import RealmId, RegionId, Seen
 from dwd.namespace import keys, locating, merging, merkle, outbox, region_rows, taking_over
 from dwd.namespace.merkle import Beat, Leaf
 from dwd.namespace.state import State
-from dwd.namespace.sync_receiving import Doubts
+from dwd.namespace.sync_messages import Doubts
 
 NAMED_MAX: Final = 10  # differing paths that are reported
 _PATH_BYTES_MAX: Final = 1024  # a longer path is reported by its tail

@@ -19,8 +19,8 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.namespace.commands import SetProtection
 from dwd.namespace.policies import effective, has_other_names, has_own, is_weaker
-from dwd.namespace.queries import list_directory
-from dwd.namespace.repacking import Move, RepackPlan, bounded, living_in
+from dwd.namespace.queries import Move, list_directory, living_in
+from dwd.namespace.repacking import RepackPlan, bounded
 from dwd.namespace.state import State
 
 _PAGE_ENTRIES: Final = 256

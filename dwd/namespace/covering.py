@@ -14,7 +14,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.segment import Extent
 from dwd.namespace import keys, records, region_rows
-from dwd.namespace.realms import is_promised
+from dwd.namespace.region_rows import is_promised
 from dwd.namespace.sessions import WITH_COVERING, all_apply_as
 from dwd.namespace.state import State
 

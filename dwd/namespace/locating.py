@@ -18,8 +18,7 @@ from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.segment import Segment
 from dwd.model.shown import shown_name
 from dwd.namespace import keys, records
-from dwd.namespace.queries import lookup
-from dwd.namespace.repacking import living_in
+from dwd.namespace.queries import living_in, lookup
 from dwd.namespace.state import State
 
 _LINKS_FOLLOWED_MAX: Final = 40  # same as Linux

@@ -15,7 +15,7 @@ from dwd.namespace import outbox, region_rows
 from dwd.namespace.commands import FileData, Operation, Shipped, StoreData
 from dwd.namespace.outbox import OutboxRecord
 from dwd.namespace.queries import extents_within
-from dwd.namespace.realms import is_promised
+from dwd.namespace.region_rows import is_promised
 from dwd.namespace.sessions import WITH_MISSING_BYTES, all_apply_as
 from dwd.namespace.state import State
 

@@ -1,17 +1,19 @@
 """Read-only views of the namespace."""
 
 import errno
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
+import attrs
 import msgspec
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_BYTES_MAX, XATTR_LIST_BYTES_MAX
-from dwd.model.segment import Extent
+from dwd.model.segment import Extent, Placed, Segment
 from dwd.namespace import keys, records
+from dwd.namespace.commands import Relocation
 from dwd.namespace.state import State
 
 _ORDINAL_MAX = (1 << keys.COOKIE_ORDINAL_BITS) - 1
@@ -137,3 +139,40 @@ def extents_within(state: State, number: InodeNumber, start: int, end: int) -> I
 def orphans(state: State, limit: int) -> list[InodeNumber]:
     """Return up to `limit` unlinked inodes."""
     return list(islice(state.orphans(), limit))
+
+
+@attrs.frozen
+class Move:
+    """An extent to copy."""
+
+    number: InodeNumber
+    offset: int
+    extent: Extent
+
+    def relocation(self, at: int) -> Relocation:
+        """Return this move as a log record, given its offset in the new segment."""
+        return Relocation(self.number, self.offset, self.extent.length, self.extent.changed, at)
+
+
+def living_in(state: State, segment: Segment) -> Iterator[Move]:
+    """Yield the live extents of a segment, each the remainder of one range that was packed into it.
+
+    Ranges of one file may have overwritten each other, so segment offsets identify the range that an extent came from.
+    """
+    return living_of(state, segment, state.contents(segment.id))
+
+
+def living_of(state: State, segment: Segment, contents: Iterable[Placed]) -> Iterator[Move]:
+    """Yield the live extents of a segment that lie within the given packed ranges."""
+    for placed in contents:
+        for offset, extent in _extents_within(state, placed):
+            if extent.segment == segment.id and extent.at - placed.at == offset - placed.offset:
+                yield Move(placed.inode, offset, extent)
+
+
+def _extents_within(state: State, placed: Placed) -> Iterable[tuple[int, Extent]]:
+    """Return the extents in a packed range, trying an exact lookup first: it usually hits and is much faster."""
+    first = state.find_extent(placed.inode, placed.offset)
+    if first is not None and first.length >= placed.length:
+        return ((placed.offset, first),)
+    return state.extents(placed.inode, placed.offset, placed.offset + placed.length)

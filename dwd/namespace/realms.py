@@ -38,6 +38,7 @@ from dwd.namespace.commands import (
 from dwd.namespace.outcomes import Done, Outcome, Refused
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.region_commands import Confirm, PutRealm, SettleConflict
+from dwd.namespace.region_rows import is_leased
 from dwd.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.namespace.state import State
 
@@ -217,16 +218,6 @@ def _check_voters(op: PutRealm, known: RealmRecord) -> None:
         raise NamespaceRefusal(errno.EINVAL)
     if op.voters != known.voters and is_leased(known):
         raise NamespaceRefusal(errno.EAGAIN)
-
-
-def is_leased(realm: RealmRecord) -> bool:
-    """Return whether the primary needs a lease to acknowledge: the realm has voters, or former ones may be active."""
-    return bool(realm.voters or realm.former_voters)
-
-
-def is_promised(realm: RealmRecord) -> bool:
-    """Return whether acknowledged changes in a realm must survive the loss of its primary."""
-    return realm.level >= GeoLevel.QUORUM or is_leased(realm)
 
 
 def goes_on(op: PutRealm, known: RealmRecord) -> bool:

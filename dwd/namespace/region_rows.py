@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
 from dwd.namespace import keys, records
 from dwd.namespace.records import RealmRecord, RegionRecord
 from dwd.namespace.state import State
@@ -90,3 +90,13 @@ def realm_of(state: State, number: InodeNumber) -> RealmId:
     """Return the realm of an inode, or the root realm if the inode does not exist."""
     inode = state.find_inode(number)
     return ROOT_REALM if inode is None else inode.realm
+
+
+def is_leased(realm: RealmRecord) -> bool:
+    """Return whether the primary needs a lease to acknowledge: the realm has voters, or former ones may be active."""
+    return bool(realm.voters or realm.former_voters)
+
+
+def is_promised(realm: RealmRecord) -> bool:
+    """Return whether acknowledged changes in a realm must survive the loss of its primary."""
+    return realm.level >= GeoLevel.QUORUM or is_leased(realm)

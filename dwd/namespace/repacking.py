@@ -4,7 +4,7 @@ The plans are pure; dwd.services.upkeep.repacker executes them. A segment is com
 live. All data in a new segment has one protection, that of the files it belongs to.
 """
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable
 from typing import Final
 
 import attrs
@@ -12,30 +12,17 @@ import attrs
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.protection import Protection
-from dwd.model.segment import Extent, Placed, Segment
+from dwd.model.segment import Extent
 from dwd.model.units import KIB
 from dwd.namespace import keys, records
-from dwd.namespace.commands import Relocation
 from dwd.namespace.policies import effective
+from dwd.namespace.queries import Move, living_of
 from dwd.namespace.state import State
 
 _LIVE_SHARE_LEAST: Final = 0.5
 _SCAN_ROWS: Final = 512  # rows examined per plan, to bound planning time
 _LOOK_RANGES: Final = 256  # ranges looked up between yields: about five milliseconds
 _GAP_BYTES_MAX: Final = 64 * KIB  # reading a dead gap up to this size is cheaper than a second read
-
-
-@attrs.frozen
-class Move:
-    """An extent to copy."""
-
-    number: InodeNumber
-    offset: int
-    extent: Extent
-
-    def relocation(self, at: int) -> Relocation:
-        """Return this move as a log record, given its offset in the new segment."""
-        return Relocation(self.number, self.offset, self.extent.length, self.extent.changed, at)
 
 
 @attrs.frozen
@@ -129,7 +116,7 @@ def planning_compaction(
             contents = state.contents(segment.id)
             for first in range(0, len(contents), _LOOK_RANGES):
                 some = contents[first : first + _LOOK_RANGES]
-                living += _living_of(state, segment, (one for one in some if not state.is_reaped_in_part(one.inode)))
+                living += living_of(state, segment, (one for one in some if not state.is_reaped_in_part(one.inode)))
                 yield
             alike = packing.alike(living)
             if not packing.fits(alike):
@@ -180,26 +167,3 @@ class _Packing:
         if known is None:
             known = self._wanted[number] = effective(self._state, number, self._default)
         return known
-
-
-def living_in(state: State, segment: Segment) -> Iterator[Move]:
-    """Yield the live extents of a segment, each the remainder of one range that was packed into it.
-
-    Ranges of one file may have overwritten each other, so segment offsets identify the range that an extent came from.
-    """
-    return _living_of(state, segment, state.contents(segment.id))
-
-
-def _living_of(state: State, segment: Segment, contents: Iterable[Placed]) -> Iterator[Move]:
-    for placed in contents:
-        for offset, extent in _extents_within(state, placed):
-            if extent.segment == segment.id and extent.at - placed.at == offset - placed.offset:
-                yield Move(placed.inode, offset, extent)
-
-
-def _extents_within(state: State, placed: Placed) -> Iterable[tuple[int, Extent]]:
-    """Return the extents in a packed range, trying an exact lookup first: it usually hits and is much faster."""
-    first = state.find_extent(placed.inode, placed.offset)
-    if first is not None and first.length >= placed.length:
-        return ((placed.offset, first),)
-    return state.extents(placed.inode, placed.offset, placed.offset + placed.length)

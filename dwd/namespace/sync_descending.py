@@ -19,8 +19,8 @@ from dwd.namespace import comparing, keys, merging, merkle, records, region_rows
 from dwd.namespace.merkle import Descent, Leaf
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.state import State
-from dwd.namespace.sync_messages import Begun, Wanted
-from dwd.namespace.sync_receiving import Differing, Doubts, footing
+from dwd.namespace.sync_messages import Begun, Doubts, Wanted
+from dwd.namespace.sync_receiving import Differing, footing
 
 
 @attrs.frozen

@@ -5,8 +5,10 @@ change, so the source knows exactly which ones the target has, and does not send
 Merkle tree diff, the source reports existence only for the inodes that differ.
 """
 
+from collections.abc import Sequence
 from typing import TypeAlias
 
+import attrs
 import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex
@@ -82,3 +84,20 @@ class Portion(msgspec.Struct, frozen=True, array_like=True):
     files: tuple[FileCopy, ...] = ()
     listings: tuple[Listing, ...] = ()
     unchanged: tuple[Leaf, ...] = ()  # the unchanged ones among `Wanted.suspects`
+
+
+@attrs.frozen
+class Doubts:
+    """The inodes to transfer even though no change index marks them as changed (dwd.namespace.comparing)."""
+
+    rows: frozenset[InodeNumber] = frozenset()  # attributes, and the entries of a directory
+    content: frozenset[InodeNumber] = frozenset()  # subset for which all data is transferred
+    is_partial: bool = False  # more may differ, so any directory may have an entry for an inode to be removed
+
+    def rows_among(self, inodes: Sequence[Inode]) -> tuple[InodeNumber, ...]:
+        """Return the numbers of those `inodes` whose rows must be transferred."""
+        return tuple(one.number for one in inodes if one.number in self.rows or (self.is_partial and one.is_directory))
+
+    def without_files(self) -> "Doubts":
+        """Return a copy without the files that need data. With only the primary's rows, they would appear correct."""
+        return Doubts(self.rows - self.content, is_partial=self.is_partial)

@@ -30,7 +30,7 @@ from dwd.namespace.commands import StoreData, Transfer
 from dwd.namespace.fitting import in_parts
 from dwd.namespace.records import RegionRecord
 from dwd.namespace.state import State
-from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Place, Portion, Wanted
+from dwd.namespace.sync_messages import Begun, Doubts, FileCopy, Listing, Place, Portion, Wanted
 from dwd.namespace.taking_over import abandoned, believed, given_up, left_over, whole
 
 _ROWS_MAX: Final = 1024  # local rows examined per request
@@ -61,23 +61,6 @@ class Merge:
     """
 
     upto: LogIndex
-
-
-@attrs.frozen
-class Doubts:
-    """The inodes to transfer even though no change index marks them as changed (dwd.namespace.comparing)."""
-
-    rows: frozenset[InodeNumber] = frozenset()  # attributes, and the entries of a directory
-    content: frozenset[InodeNumber] = frozenset()  # subset for which all data is transferred
-    is_partial: bool = False  # more may differ, so any directory may have an entry for an inode to be removed
-
-    def rows_among(self, inodes: Sequence[Inode]) -> tuple[InodeNumber, ...]:
-        """Return the numbers of those `inodes` whose rows must be transferred."""
-        return tuple(one.number for one in inodes if one.number in self.rows or (self.is_partial and one.is_directory))
-
-    def without_files(self) -> "Doubts":
-        """Return a copy without the files that need data. With only the primary's rows, they would appear correct."""
-        return Doubts(self.rows - self.content, is_partial=self.is_partial)
 
 
 @attrs.frozen

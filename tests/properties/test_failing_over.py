@@ -20,7 +20,7 @@ from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import ROOT_REALM, GeoLevel, RegionId
 from dwd.model.segment import Placed
 from dwd.model.units import NS_PER_S
-from dwd.namespace import covering, missing, outbox, realms, region_rows, witnessing
+from dwd.namespace import covering, missing, outbox, region_rows, witnessing
 from dwd.namespace.commands import Replicate, Shipped, StoreData
 from dwd.namespace.outcomes import Done
 from dwd.namespace.passing import holds_up, names_bytes, passed
@@ -270,7 +270,7 @@ class World:
         state = one.site.state
         if not (one.is_home and self.holds(one)):
             return
-        is_leased = realms.is_leased(one.realm)
+        is_leased = region_rows.is_leased(one.realm)
         others = [record for record in region_rows.regions(state) if record.id in self.others(one)]
         data, witnesses = ([r.acked for r in others if r.witness == kind] for kind in (False, True))
         for entry in list(one.pending):
@@ -379,7 +379,7 @@ class World:
 
     def holds(self, one: Region) -> bool:
         """Whether it may acknowledge now."""
-        if not realms.is_leased(one.realm):
+        if not region_rows.is_leased(one.realm):
             return True
         return one.lease.holds(one.realm.epoch, self.others(one), self.now(one))
 

@@ -15,7 +15,8 @@ from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
 from dwd.namespace.commands import Relocate
-from dwd.namespace.repacking import Move, RepackPlan, planning_compaction, planning_inline, runs_of
+from dwd.namespace.queries import Move
+from dwd.namespace.repacking import RepackPlan, planning_compaction, planning_inline, runs_of
 from dwd.services.metadata.metadata import Metadata
 from dwd.services.segments.segments import Segments, new_buffer
 from dwd.services.timing.beats import next_beat

@@ -30,8 +30,8 @@ from dwd.namespace.region_commands import Acked, EnterRegions, FoundRegions, Put
 from dwd.namespace.state import State
 from dwd.namespace.store_memory import MemoryStore
 from dwd.namespace.sync_descending import Silent
-from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Answer, Differing, Doubts, Fetch, Merge, Piece, Step, catch_up
+from dwd.namespace.sync_messages import Doubts, Wanted
+from dwd.namespace.sync_receiving import Answer, Differing, Fetch, Merge, Piece, Step, catch_up
 from dwd.services.regions.regions import standing_so
 from tests.unit.namespace.volume import Volume
 

@@ -11,7 +11,7 @@ from dwd.model.region import ROOT_REALM
 from dwd.namespace import announcing, missing, region_rows, sync_receiving, sync_sending, taking_over
 from dwd.namespace.commands import FileData, SetAttributes, StoreData
 from dwd.namespace.realms import shown
-from dwd.namespace.sync_receiving import Doubts
+from dwd.namespace.sync_messages import Doubts
 from tests.unit.namespace.sites import Site, enter, found, listing_sync, ship, sync, take_mixtures
 
 

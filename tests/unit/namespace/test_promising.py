@@ -10,9 +10,10 @@ from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId
 from dwd.namespace import region_rows
 from dwd.namespace.commands import MakeNode, OpenSession
 from dwd.namespace.promising import ballot, is_given_up, is_known, latest, objection
-from dwd.namespace.realms import is_leased, shown
+from dwd.namespace.realms import shown
 from dwd.namespace.records import RealmRecord
 from dwd.namespace.region_commands import Ballot, CastVote, EndVoting, Promise, PutRealm
+from dwd.namespace.region_rows import is_leased
 from dwd.namespace.sessions import find_outcome
 from tests.unit.namespace.sites import Site, enter, found, ship, sync
 from tests.unit.namespace.volume import FILE
