@@ -2,10 +2,10 @@
 
 import sys
 
-from dwd.loading import loading
+from dwd.host.fast_import import loading
 
 with loading():
-    from dwd.cli import main
+    from dwd.cli.main import main
 
 __all__ = ["main"]
 

@@ -9,12 +9,12 @@ from typing import Literal, Protocol
 
 import attrs
 
-from dwd.codec.memory import Buffer
+from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import DwError
 from dwd.model.ids import BrickId, LogIndex, NodeId, SegmentId, ShardIndex, Term
 from dwd.model.region import RegionId
-from dwd.namespace.store import Store
 from dwd.raft.types import Manifest, Message
+from dwd.statemachine.schema.store import Store
 from dwd.wire.peer_messages import PeerReply, PeerRequest
 from dwd.wire.region_messages import RegionRequest
 
@@ -274,7 +274,7 @@ class Mirrors(Protocol):
 
 
 class ReachKeeper(Protocol):
-    """A replica's high-water mark, stored separately so that it survives log damage (dwd.raft.recovering)."""
+    """A replica's high-water mark, stored separately so that it survives log damage (dwd.raft.log_loss_recovery)."""
 
     def want(self, term: Term, *, sole: bool) -> None:
         """Set the term of the next messages, or `sole` if the only member sends none. Never blocks."""

@@ -18,44 +18,44 @@ import attrs
 import pyfuse3
 import trio
 
-from dwd.codec.memory import GIVE_BACK_S, give_back_freed_memory
+from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory
 from dwd.model.errors import DwError, Fault
+from dwd.model.escaping import shown_name
 from dwd.model.ids import SessionId
 from dwd.model.limits import LABEL_CHARACTERS_MAX
-from dwd.model.shown import shown_name
 from dwd.wire.messages import Barrier, Goodbye, Welcome
-from dwfs import polling, unmasking
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
-from dwfs.client import Client
+from dwfs.client.autostart import EmbeddedDaemon
+from dwfs.client.client import Client
+from dwfs.client.fd_poller import Watch
+from dwfs.client.handshake import ClientOptions
+from dwfs.client.tracing import TRACER
+from dwfs.client.waits import Patience
 from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
-from dwfs.connecting import ClientOptions
-from dwfs.embedded import EmbeddedDaemon
+from dwfs.diagnostics.scheduler_lag import Lateness, turns_of
+from dwfs.diagnostics.slow_ops import LATELY
 from dwfs.engine.assembly import Engine, assemble
-from dwfs.engine.leasing import boot_clock
+from dwfs.engine.handles import Handles
+from dwfs.engine.kernel_notify import NOTICES, drop_pages, feed_pages
+from dwfs.engine.lease_manager import boot_clock
 from dwfs.engine.listener import Listener
-from dwfs.handles import Handles
-from dwfs.heirs import given_up
-from dwfs.interrupting import Interrupter
-from dwfs.kernel import NOTICES, drop_pages, feed_pages
-from dwfs.lately import LATELY
-from dwfs.lateness import Lateness, turns_of
-from dwfs.look_server import LookServer
+from dwfs.engine.metrics_push import Reporter
+from dwfs.fuse import init_hook, request_wait
+from dwfs.fuse.diagnostics_server import LookServer
+from dwfs.fuse.inherited_fds import given_up
+from dwfs.fuse.init_hook import InitRelay
+from dwfs.fuse.interrupts import Interrupter
+from dwfs.fuse.operations import Operations
+from dwfs.fuse.pending_signals import gives_up
 from dwfs.mounts import device_of_mount
-from dwfs.operations import Operations
-from dwfs.patience import Patience
-from dwfs.reporting import Reporter
-from dwfs.requesters import gives_up
-from dwfs.tracing import TRACER
-from dwfs.unmasking import InitRelay
-from dwfs.watch import Watch
 
 _SESSION_BYTES: Final = 16
 _READ_AHEAD_KB: Final = 4096
 _LAST_FLUSH_S_MAX: Final = 300.0  # after this, unsent data is lost and the loss is logged
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("dwfs")
 
 
 @attrs.frozen
@@ -145,7 +145,7 @@ def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts
         pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.data))
     except RuntimeError as error:
         raise Fault(f"cannot mount {mountpoint}: {error}; see the log for the output of fusermount3") from error
-    return unmasking.install(polling.install(parts.watch))
+    return init_hook.install(request_wait.install(parts.watch))
 
 
 async def _serve(mountpoint: Path, parts: Parts, ready: Callable[[], None], signals: AsyncIterator[int]) -> None:

@@ -20,7 +20,7 @@ from typing import Final
 import attrs
 
 from dwd.model.errors import BadConfig
-from dwfs import cli
+from dwfs.cli import main as cli
 
 DEFAULT_SPEC: Final = "dwfs"  # selects the default data directory
 EXIT_MOUNT_FAILURE: Final = 32  # as documented by mount(8)

@@ -20,8 +20,8 @@ from typing import IO, Final
 
 import attrs
 
+from dwd.host.procfs import read_process_file
 from dwd.model.errors import BadConfig, Refusal
-from dwfs.procfs import read_process_file
 
 TYPES: Final = frozenset({"fuse.dwfs", "fuse"})  # file system types that may be dwfs
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")

@@ -17,7 +17,7 @@ sys.path.insert(0, str(ROOT))
 from dwd.codec.frame import FrameReader  # noqa: E402 - the project is found by the line above
 from dwd.model.ids import ROOT as TOP  # noqa: E402
 from dwd.model.ids import InodeNumber, RequestNumber  # noqa: E402
-from dwd.namespace.commands import MakeNode  # noqa: E402
+from dwd.statemachine.schema.commands import MakeNode  # noqa: E402
 from dwd.wire.messages import Barrier, Mutate, Recalled, Welcome, decode_answer  # noqa: E402
 from tests.integration.mount_client import MountClient, frame, make_file  # noqa: E402
 

@@ -5,7 +5,7 @@ usage: scripts/tidy.py [ROOT]
 
 * a Python file has at most 450 lines and a function at most 70: past that it is more than one thing;
 * no module is called utils, manager, helper, misc or common: a name says what is inside;
-* every name in `invariant(condition, "R1", ...)` is a literal and has a row in docs/INVARIANTS.md;
+* every name in `invariant(condition, "R1", ...)` is a literal and has a row in docs/internals/invariants.md;
 * nothing is left to do later in a comment: an issue is the place for that.
 
 Exit status 1, with one line a finding, if a rule is broken. Standard library only.
@@ -25,7 +25,7 @@ BANNED_WORDS = frozenset({"utils", "util", "manager", "helper", "helpers", "misc
 NAME_OF_OTHERS = "mount_helper"  # mount(8) calls such a program a helper
 BANNED_MARKS = re.compile(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b")
 INVARIANT_ROW = re.compile(r"^\| *`?([A-Z]+[0-9]+)`? *\|")
-INVARIANTS_FILE = "docs/INVARIANTS.md"
+INVARIANTS_FILE = "docs/internals/invariants.md"
 FOLDERS = ("dwd", "dwfs", "scripts", "tests")
 
 

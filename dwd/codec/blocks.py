@@ -8,9 +8,9 @@ from collections.abc import Sequence
 
 import xxhash
 
-from dwd.codec.memory import Buffer
-from dwd.model.checks import invariant
+from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import CorruptShard
+from dwd.model.invariants import invariant
 from dwd.model.limits import BLOCK_BYTES, BLOCKS_MAX
 from dwd.model.units import div_ceil, round_up
 

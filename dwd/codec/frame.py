@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 import xxhash
 
-from dwd.codec.memory import RECEIVED, Writable
+from dwd.codec.buffer_pool import RECEIVED, Writable
 from dwd.model.errors import BadRequest
 from dwd.model.limits import FRAME_BODY_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.units import KIB

@@ -9,8 +9,8 @@ from typing import Final
 
 import xxhash
 
-from dwd.model.checks import invariant
 from dwd.model.errors import Fault, FormatTooNew
+from dwd.model.invariants import invariant
 from dwd.model.units import KIB
 
 PAGE_BYTES: Final = 4 * KIB

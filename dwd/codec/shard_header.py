@@ -12,9 +12,9 @@ import attrs
 
 from dwd.codec.blocks import block_bytes, block_count
 from dwd.codec.page import BODY_BYTES, PAGE_BYTES, seal, unseal
-from dwd.model.checks import invariant
 from dwd.model.errors import CorruptShard, FormatTooNew
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
+from dwd.model.invariants import invariant
 from dwd.model.limits import BLOCKS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
 

@@ -13,9 +13,9 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from dwd.codec.memory import Buffer
-from dwd.model.checks import invariant
+from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import Fault
+from dwd.model.invariants import invariant
 
 _TABLE_BYTES: Final = 32  # the size to which ISA-L expands each coefficient
 

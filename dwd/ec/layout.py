@@ -5,8 +5,8 @@ Shard i holds bytes [i*L, (i+1)*L) of the segment, so a small read touches one s
 
 import attrs
 
-from dwd.model.checks import invariant
 from dwd.model.ids import ShardIndex
+from dwd.model.invariants import invariant
 
 
 @attrs.frozen

@@ -8,12 +8,12 @@ import functools
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dwd.codec.memory import PARITY, Buffer, uncleared
+from dwd.codec.buffer_pool import PARITY, Buffer, uncleared
 from dwd.ec import isal
 from dwd.ec.isal import Tables
-from dwd.model.checks import invariant
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import ShardIndex
+from dwd.model.invariants import invariant
 from dwd.model.protection import Protection
 
 _PROTECTIONS_CACHED_MAX: Final = 64  # LRU; at most 16 KiB per entry

@@ -12,8 +12,8 @@ from blake3 import blake3
 from dwd.codec.blocks import block_checksums
 from dwd.codec.shard_header import ShardHeader, encode_shard_header
 from dwd.ec.reed_solomon import Codec
-from dwd.model.checks import invariant
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
+from dwd.model.invariants import invariant
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 

@@ -1,1 +1,1 @@
-"""Pure geo-replication logic, with no I/O, clock or randomness."""
+"""Cross-region replication, resync, failover and conflict handling."""

@@ -5,7 +5,7 @@ Each comment gives the reason for the limit and what happens when it is reached:
 
 from typing import Final
 
-from dwd.model.checks import invariant
+from dwd.model.invariants import invariant
 from dwd.model.units import KIB, MIB, TIB
 
 NAME_BYTES_MAX: Final = 255  # refuse: ENAMETOOLONG; NAME_MAX of Linux

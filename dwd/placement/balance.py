@@ -13,10 +13,10 @@ import attrs
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.holdings import Holdings, shard_bytes
 from dwd.placement.rendezvous import Candidate, Chooser
 from dwd.placement.shares import fair_shares
-from dwd.placement.takers import Takers
+from dwd.placement.target_selection import Takers
+from dwd.placement.usage import Holdings, shard_bytes
 
 _EXAMPLES_MAX = 16  # segments listed in a refusal
 

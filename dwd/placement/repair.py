@@ -16,10 +16,10 @@ import attrs
 from dwd.model.ids import BrickId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.holdings import shard_bytes
-from dwd.placement.losses import margin
+from dwd.placement.loss_analysis import margin
 from dwd.placement.rendezvous import Candidate, Chooser
-from dwd.placement.takers import Takers
+from dwd.placement.target_selection import Takers
+from dwd.placement.usage import shard_bytes
 
 _Queued = TypeVar("_Queued")
 

@@ -13,9 +13,9 @@ from typing import Final
 
 import msgspec
 
-from dwd.model.checks import invariant
 from dwd.model.errors import BadRequest, CorruptWal, NotSafe
 from dwd.model.ids import LogIndex, NodeId
+from dwd.model.invariants import invariant
 from dwd.raft.quorum import Voters
 
 MEMBERS_MAX: Final = 64  # a hard limit, because the leader keeps a pipeline for each member

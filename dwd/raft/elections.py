@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
-from dwd.model.checks import invariant
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import invariant
 from dwd.raft.quorum import Outcome, Voters
 from dwd.raft.types import NOBODY, HardState, VoteRequest
 

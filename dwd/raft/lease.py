@@ -2,7 +2,7 @@
 
 The log is the lease. An entry that a leader commits in its own term is a lease for `lease_ns` from the entry's
 creation. Any later leader has that entry in its log, and commits nothing until the lease must have expired. Elections
-are unaffected. Followers can also read under the lease: see `dwd.raft.granting`.
+are unaffected. Followers can also read under the lease: see `dwd.raft.lease_grants`.
 
 Each node has its own clock, supplied with ticks. It never stops or goes backward, and drifts by at most 10% relative to
 any other; clocks need not be synchronized. The holder therefore measures the lease from a time before the entry's

@@ -8,8 +8,8 @@ date.
 from collections.abc import Sequence
 from typing import Final
 
-from dwd.model.checks import invariant
 from dwd.model.ids import LogIndex, Term
+from dwd.model.invariants import invariant
 from dwd.raft.configuration import Placed
 from dwd.raft.membership import Membership
 from dwd.raft.record import Recovery

@@ -8,13 +8,13 @@ from enum import Enum
 
 import attrs
 
-from dwd.model.checks import invariant
 from dwd.model.errors import NotLeader
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import invariant
 from dwd.raft.elections import Elections
-from dwd.raft.following import Following
-from dwd.raft.granted import GrantedLease
-from dwd.raft.leading import Leadership, Place
+from dwd.raft.follower import Following
+from dwd.raft.follower_lease import GrantedLease
+from dwd.raft.leader import Leadership, Place
 from dwd.raft.lease import LeaseClock
 from dwd.raft.log import RaftLog
 from dwd.raft.quorum import Outcome, Voters
@@ -143,7 +143,7 @@ class Member:
             self._heed_resignation()
 
     def _see_whether_recovered(self) -> None:
-        """End recovery once an entry of the recovery term or later is on disk (dwd.raft.recovering)."""
+        """End recovery once an entry of the recovery term or later is on disk (dwd.raft.log_loss_recovery)."""
         if not self.recovering:
             return
         last = self._log.term(self._log.written)

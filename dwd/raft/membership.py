@@ -6,8 +6,8 @@ start of the in-memory log and all later ones are therefore kept.
 
 from collections.abc import Iterable
 
-from dwd.model.checks import invariant
 from dwd.model.ids import LogIndex, NodeId
+from dwd.model.invariants import invariant
 from dwd.raft.configuration import Configuration, Placed, decode_configuration
 from dwd.raft.quorum import Voters
 from dwd.raft.types import Entry, EntryKind

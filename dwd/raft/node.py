@@ -29,9 +29,9 @@ first, so a power failure can lose only a suffix of the log that was never promi
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
-from dwd.model.checks import invariant
 from dwd.model.errors import NotLeader
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import invariant
 from dwd.model.units import MIB
 from dwd.raft.configuration import Configuration, MemberChange, Placed
 from dwd.raft.log import RaftLog

@@ -4,8 +4,8 @@ from collections import deque
 from enum import Enum
 from typing import Final
 
-from dwd.model.checks import invariant
 from dwd.model.ids import LogIndex
+from dwd.model.invariants import invariant
 from dwd.model.units import MIB
 
 APPENDS_IN_FLIGHT_MAX: Final = 64  # per follower; sending pauses until the next append or heartbeat reply

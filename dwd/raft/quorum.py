@@ -5,8 +5,8 @@ from enum import Enum
 
 import attrs
 
-from dwd.model.checks import invariant
 from dwd.model.ids import LogIndex, NodeId
+from dwd.model.invariants import invariant
 
 
 class Outcome(Enum):

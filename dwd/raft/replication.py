@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping
 from types import MappingProxyType
 from typing import Final
 
-from dwd.model.checks import invariant
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import invariant
 from dwd.model.units import MIB
 from dwd.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
 from dwd.raft.progress import Progress, ProgressState

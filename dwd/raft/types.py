@@ -38,7 +38,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     be truncated, and all later ones. It is empty while the group has only ever had its initial configuration.
 
     `recovering`, if not 0, means that the node has lost entries that it may have acknowledged before that term
-    (dwd.raft.recovering).
+    (dwd.raft.log_loss_recovery).
     """
 
     term: Term

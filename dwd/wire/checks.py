@@ -23,7 +23,7 @@ from dwd.model.limits import (
     SEGMENT_RANGES_MAX,
 )
 from dwd.model.trace import SPAN_BYTES, TRACE_BYTES, SpanKind
-from dwd.namespace.commands import (
+from dwd.statemachine.schema.commands import (
     FileData,
     Link,
     MakeNode,
@@ -35,8 +35,8 @@ from dwd.namespace.commands import (
     TakeNumbers,
     Unlink,
 )
-from dwd.namespace.lease_commands import ReturnLeases, TakeLease
-from dwd.namespace.whiteouts import LeaveWhiteout
+from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import (
     GetInode,
     GetXattr,
@@ -54,7 +54,7 @@ from dwd.wire.messages import (
     Store,
 )
 from dwd.wire.metric import SECONDS_BOUNDS
-from dwd.wire.mount_figures import MountFigures
+from dwd.wire.mount_counters import MountFigures
 
 _SESSION_BYTES: Final = 16
 _OPERATIONS_MAX: Final = 64  # a newer mount may report operations unknown to this version

@@ -1,6 +1,6 @@
 """The protocol between a mount and its daemon: requests, replies and notifications.
 
-A request comes from a client; the log entry it leads to is a Command (dwd.namespace.commands). Every mutation carries a
+A request comes from a client; the log entry it leads to is a Command (dwd.statemachine.schema.commands). Every mutation carries a
 per-session request number, so a retry after a lost reply gets the stored outcome and is not executed again.
 """
 
@@ -14,7 +14,8 @@ from dwd.model.ids import Epoch, InodeNumber, LeaseId, RequestNumber, SessionId,
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.model.trace import CONTEXT_BYTES, Span
-from dwd.namespace.commands import (
+from dwd.statemachine.namespace.queries import Listed, ListedRow
+from dwd.statemachine.schema.commands import (
     FileData,
     Link,
     MakeNode,
@@ -26,11 +27,10 @@ from dwd.namespace.commands import (
     TakeNumbers,
     Unlink,
 )
-from dwd.namespace.lease_commands import ReturnLeases, TakeLease
-from dwd.namespace.outcomes import Done
-from dwd.namespace.queries import Listed, ListedRow
-from dwd.namespace.whiteouts import LeaveWhiteout
-from dwd.wire.mount_figures import MountFigures, OperationTimes
+from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+from dwd.wire.mount_counters import MountFigures, OperationTimes
 
 PROTOCOL_VERSION = 1
 

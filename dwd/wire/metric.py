@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from dwd.model.checks import invariant
+from dwd.model.invariants import invariant
 
 # Latency bucket bounds, from a cache hit to the point where a user gives up.
 SECONDS_BOUNDS: Final = (

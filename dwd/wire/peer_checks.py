@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from dwd.model.errors import BadRequest
 from dwd.model.ids import SessionId
 from dwd.model.inode import Inode
-from dwd.namespace.commands import OpenSession, Operation, Replicate, Shipped, StoreData, Transfer
-from dwd.namespace.outcomes import Done
-from dwd.namespace.region_commands import TakeMixture
+from dwd.statemachine.schema.commands import OpenSession, Operation, Replicate, Shipped, StoreData, Transfer
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.region_commands import TakeMixture
 from dwd.wire.checks import check_file, check_operation
 from dwd.wire.messages import Mutation
 from dwd.wire.peer_messages import Forward, PeerReply, PeerRequest

@@ -18,21 +18,12 @@ import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest, ProtocolMismatch
-from dwd.model.ids import (
-    InodeNumber,
-    LogIndex,
-    NodeId,
-    RequestNumber,
-    SegmentId,
-    SessionId,
-    ShardIndex,
-    VolumeId,
-)
+from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
 from dwd.model.tiers import NOTHING_CHOSEN, Choices
 from dwd.model.trace import CONTEXT_BYTES
-from dwd.namespace.commands import Operation
 from dwd.raft.types import Message
+from dwd.statemachine.schema.commands import Operation
 from dwd.wire.region_messages import (
     PACKED_SINCE,
     AskDigests,

@@ -10,21 +10,21 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from dwd.codec.memory import Buffer
-from dwd.codec.packing import pack, unpack
+from dwd.codec.buffer_pool import Buffer
+from dwd.codec.compression import pack, unpack
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import NO_REGION, RealmId, RegionId, Seen
 from dwd.model.units import KIB
-from dwd.namespace.commands import FileData, Shipped
-from dwd.namespace.comparing import Look, Moment
-from dwd.namespace.merkle import Span, Subtree
-from dwd.namespace.missing import Origin
-from dwd.namespace.outcomes import Outcome
-from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
-from dwd.namespace.sync_messages import Begun, Copied, Portion, Wanted
+from dwd.statemachine.geo.comparison import Look, Moment
+from dwd.statemachine.geo.merkle import Span, Subtree
+from dwd.statemachine.geo.missing_data import Origin
+from dwd.statemachine.geo.resync_messages import Begun, Copied, Portion, Wanted
+from dwd.statemachine.schema.commands import FileData, Shipped
+from dwd.statemachine.schema.outcomes import Outcome
+from dwd.statemachine.schema.region_commands import Ballot, PutRealm, PutRegion
 from dwd.wire.messages import Mutation
 
 FEED_ROWS_MAX: Final = 1024  # per reply, which is truncated at this limit
@@ -69,7 +69,9 @@ class AskRegions(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
     regions: tuple[PutRegion, ...]
     coming: tuple[LogIndex, int] | None = None  # full resync in progress: target index, approximate bytes left
-    awaits_cut: bool = False  # asks the receiver to announce again how much it has seen (dwd.namespace.cuts)
+    awaits_cut: bool = (
+        False  # asks the receiver to announce again how much it has seen (dwd.statemachine.geo.stable_cut)
+    )
 
 
 class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
@@ -77,14 +79,16 @@ class TellAcked(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
     index: LogIndex
     homes: tuple[tuple[RealmId, int, RegionId], ...] = ()  # realms taken over by others: id, epoch, primary
-    # the sender knows that entries after a passable command may be committed (dwd.namespace.passing)
+    # the sender knows that entries after a passable command may be committed (dwd.statemachine.geo.witness_quorum)
     passes: bool = False
 
 
 class BeginSync(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """Open a snapshot of the remote state, replacing any already open for the sender. Reply: SyncBegun."""
 
-    cut: bool = False  # also copy active-active realms, up to their causally stable cut (dwd.namespace.cuts)
+    cut: bool = (
+        False  # also copy active-active realms, up to their causally stable cut (dwd.statemachine.geo.stable_cut)
+    )
 
 
 class AskSync(msgspec.Struct, frozen=True, array_like=True, tag=21):
@@ -102,7 +106,7 @@ class FetchFiles(msgspec.Struct, frozen=True, array_like=True, tag=22):
     files: tuple[FileData, ...]
     length: int
     rate: int = 0
-    # a position in the receiver's log (dwd.namespace.missing); None, from an older region: the current data
+    # a position in the receiver's log (dwd.statemachine.geo.missing_data); None, from an older region: the current data
     moment: LogIndex | None = None
     origin: Origin | None = None  # set if `moment` refers to a third region's log
 
@@ -149,7 +153,7 @@ class AskVote(msgspec.Struct, frozen=True, array_like=True, tag=27):
 class PackedRequest(msgspec.Struct, frozen=True, array_like=True, tag=28):
     """A compressed request. The reply is that of the request inside."""
 
-    packed: bytes  # dwd.codec.packing
+    packed: bytes  # dwd.codec.compression
 
 
 class AskSessions(msgspec.Struct, frozen=True, array_like=True, tag=29):
@@ -165,7 +169,7 @@ class AskDigests(msgspec.Struct, frozen=True, array_like=True, tag=30):
     Refused unless both regions have applied the same changes. Only regions on protocol versions 6 and 7 send it.
     """
 
-    position: Seen  # the sender's position (dwd.namespace.comparing)
+    position: Seen  # the sender's position (dwd.statemachine.geo.comparison)
 
 
 class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
@@ -238,7 +242,9 @@ class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
 
     regions: tuple[PutRegion, ...]
     used: int | None = None  # bytes of file data in the replying region; None from older versions
-    turn: int = 0  # its turn among the regions that must resync (dwd.namespace.cuts); 0: none, or an older version
+    turn: int = (
+        0  # its turn among the regions that must resync (dwd.statemachine.geo.stable_cut); 0: none, or an older version
+    )
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):
@@ -288,7 +294,7 @@ class PackedReply(msgspec.Struct, frozen=True, array_like=True, tag=54):
     """A reply and its payload, concatenated and compressed."""
 
     body: int  # uncompressed length of the reply body
-    packed: bytes  # dwd.codec.packing
+    packed: bytes  # dwd.codec.compression
 
 
 class SessionsThere(msgspec.Struct, frozen=True, array_like=True, tag=55):
@@ -318,7 +324,7 @@ class ComparingBegun(msgspec.Struct, frozen=True, array_like=True, tag=61):
     """The reply to BeginComparing: a snapshot is open."""
 
     comparison: int
-    version: int  # version of the digest format (dwd.namespace.merkle)
+    version: int  # version of the digest format (dwd.statemachine.geo.merkle)
     moment: Moment
     lasts: tuple[InodeNumber, ...]  # the highest inode number created by each region
 

@@ -27,7 +27,7 @@ from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import KIB, MIB
-from dwd.namespace.commands import FileData
+from dwd.statemachine.schema.commands import FileData
 from dwfs.cache.ranges import Piece, Ranges
 
 BYTES_MAX: Final = 64 * MIB

@@ -17,7 +17,7 @@ import attrs
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId
 from dwd.model.inode import Inode
 from dwd.model.limits import LEASE_TERM_S
-from dwd.namespace.commands import (
+from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     Operation,
@@ -28,7 +28,7 @@ from dwd.namespace.commands import (
     SetXattr,
     Unlink,
 )
-from dwfs.cache.wishes import Wishes
+from dwfs.cache.lease_policy import Wishes
 
 WRITE_IDLE_S: Final = 5.0  # an idle write lease is then returned, so that no mount waits for one that has finished
 IDLE_S: Final = 60.0  # all leases are returned if none is used for this long

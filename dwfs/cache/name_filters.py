@@ -10,7 +10,7 @@ from typing import Final
 
 from dwd.model.ids import InodeNumber
 from dwd.model.units import MIB
-from dwd.namespace.keys import name_hash
+from dwd.statemachine.schema.keys import name_hash
 
 BYTES_MAX: Final = 16 * MIB  # for all filters; the oldest is evicted
 _BYTES_FOR_EACH: Final = 4  # per entry; gives a false positive rate of about 1 in 30

@@ -6,8 +6,8 @@ from itertools import count, islice
 from operator import attrgetter
 
 from dwd.model.inode import Inode
-from dwd.namespace import keys
-from dwd.namespace.queries import Listed
+from dwd.statemachine.namespace.queries import Listed
+from dwd.statemachine.schema import keys
 from dwd.wire.messages import Entries
 
 DOT_COOKIE = 1  # position after "."

@@ -7,25 +7,25 @@ import trio
 
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
-from dwfs.cache.foresight import Foresight
 from dwfs.cache.names import NameCache
 from dwfs.cache.references import References
-from dwfs.client import Client
+from dwfs.cache.speculative_apply import Foresight
+from dwfs.client.client import Client
+from dwfs.client.waits import Patience
 from dwfs.config import MountOptions
-from dwfs.engine.ahead import Ahead
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
-from dwfs.engine.feeding import Feeder, FeedPages
 from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
+from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.leasing import Leasing
+from dwfs.engine.lease_manager import Leasing
 from dwfs.engine.listener import Listener
+from dwfs.engine.metadata_writeback import Ahead
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.reading import Reading
-from dwfs.handles import Handles
-from dwfs.patience import Patience
+from dwfs.engine.page_cache_fill import Feeder, FeedPages
+from dwfs.engine.read_path import Reading
 
 
 @attrs.frozen

@@ -8,19 +8,19 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.wire.messages import Barrier, Entries, ReadDirectory
-from dwfs.answers import expect
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import Asked
 from dwfs.cache.names import LEARNT_MAX, NameCache
 from dwfs.cache.pages import DOT_COOKIE, DOT_DOT_COOKIE, DirectoryPage
 from dwfs.cache.references import References
-from dwfs.calls import Call
-from dwfs.client import Client
-from dwfs.engine.ahead import Ahead
+from dwfs.client.calls import Call
+from dwfs.client.client import Client
+from dwfs.client.replies import expect
+from dwfs.diagnostics.slow_ops import LATELY, listed
 from dwfs.engine.files import Files
+from dwfs.engine.handles import DirectoryHandle, Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.handles import DirectoryHandle, Handles
-from dwfs.lately import LATELY, listed
+from dwfs.engine.metadata_writeback import Ahead
 
 _FIRST_ENTRIES: Final = 256  # first page: more than the kernel takes at once, which leaves time to prefetch the next
 

@@ -22,12 +22,12 @@ from typing import Final, TypeAlias
 import trio
 import xxhash
 
-from dwd.codec.memory import Buffer
+from dwd.codec.buffer_pool import Buffer
 from dwd.model.inode import Inode
 from dwd.model.units import MIB
 from dwfs.cache.disk_index import ROOM_BYTES, DiskIndex, Piece
-from dwfs.client import Client
-from dwfs.metering import DISK
+from dwfs.client.client import Client
+from dwfs.engine.metrics import DISK
 
 READ_S_MAX: Final = 0.5
 REST_S: Final = 10.0
@@ -39,7 +39,7 @@ _PRIVATE: Final = 0o700
 
 _Unwritten: TypeAlias = tuple[Piece, memoryview]
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("dwfs.engine")
 
 
 class DiskCache:

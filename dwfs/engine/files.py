@@ -18,22 +18,22 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NO_LEASE, InodeNumber
 from dwd.model.inode import Inode, without_privileges
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.namespace.commands import RemoveXattr, SetAttributes
+from dwd.statemachine.schema.commands import RemoveXattr, SetAttributes
 from dwd.wire.messages import GetXattr
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
 from dwfs.cache.references import References
 from dwfs.cache.times import atime_is_due
-from dwfs.client import Client
+from dwfs.client.client import Client
 from dwfs.config import MountOptions
-from dwfs.engine.feeding import Feeder
 from dwfs.engine.flusher import Flusher
+from dwfs.engine.handles import FileHandle, Handles
 from dwfs.engine.inodes import Inodes
+from dwfs.engine.kernel_notify import drop_attributes
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.reading import Reading
-from dwfs.engine.stamping import stamp
-from dwfs.handles import FileHandle, Handles
-from dwfs.kernel import drop_attributes
+from dwfs.engine.page_cache_fill import Feeder
+from dwfs.engine.read_path import Reading
+from dwfs.engine.timestamps import stamp
 
 _PRIVILEGES: Final = stat.S_ISUID | stat.S_ISGID
 CAPABILITIES: Final = b"security.capability"

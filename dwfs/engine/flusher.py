@@ -28,28 +28,28 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.model.checks import invariant
 from dwd.model.errors import BrickFault, DwError, NamespaceRefusal, NoSpace, Overloaded
 from dwd.model.ids import InodeNumber, LeaseId
 from dwd.model.inode import Inode
+from dwd.model.invariants import invariant
 from dwd.model.limits import FLIGHTS_MAX, INLINE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import MIB
-from dwd.namespace.leases import FENCED
+from dwd.statemachine.namespace.leases import FENCED
 from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
-from dwfs.answers import ANEW_MAX, DaemonFault, expect, is_to_be_asked_anew
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.dirty import BYTES_MAX, Dirty, DirtyFile, Flight, shipment
 from dwfs.cache.disk_index import DiskIndex
 from dwfs.cache.inodes import Asked
-from dwfs.calls import Call
-from dwfs.client import Client
+from dwfs.client.calls import Call
+from dwfs.client.client import Client
+from dwfs.client.replies import ANEW_MAX, DaemonFault, expect, is_to_be_asked_anew
+from dwfs.client.tracing import TRACER
+from dwfs.client.waits import Patience
 from dwfs.config import MountOptions
-from dwfs.engine.following import Following
+from dwfs.diagnostics.reports import ROOM
+from dwfs.engine.cache_update import Following
+from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.handles import Handles
-from dwfs.patience import Patience
-from dwfs.slowness import ROOM
-from dwfs.tracing import TRACER
 
 FLUSH_AGE_S: Final = 1.0  # older data has been sent
 _TICK_S: Final = 0.5  # polling interval
@@ -58,7 +58,7 @@ _TIGHT_BYTES: Final = 32 * MIB  # the estimate is not trusted with less free spa
 _TRIES_MAX: Final = 3  # attempts at a store that fails with a fault, unless the fault is transient
 _TRY_PAUSE_S: Final = 1.0
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("dwfs.engine")
 
 
 @attrs.define(eq=False)

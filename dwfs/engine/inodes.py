@@ -15,14 +15,14 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
-from dwd.namespace.outcomes import Done
+from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Found, GetInode
-from dwfs.answers import expect
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty, DirtyFile
 from dwfs.cache.inodes import AHEAD, Asked, InodeCache
-from dwfs.client import Client, NamespaceOperation
-from dwfs.metering import INODES
+from dwfs.client.client import Client, NamespaceOperation
+from dwfs.client.replies import expect
+from dwfs.engine.metrics import INODES
 
 _TOLD_MAX: Final = 128  # the oldest is evicted; the kernel checks permissions right before an open
 

@@ -16,26 +16,26 @@ from typing import Final, TypeAlias, assert_never, cast
 
 import trio
 
-from dwd.model.checks import invariant
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
+from dwd.model.invariants import invariant
 from dwd.wire.messages import Granted, LeasesRecalled, News, Orphaned, Recall, Recalled, Welcome
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.references import References
-from dwfs.client import Client
-from dwfs.engine.ahead import Ahead
-from dwfs.engine.feeding import Feeder
+from dwfs.client.client import Client
+from dwfs.client.tracing import KEPT
 from dwfs.engine.flusher import Flusher
-from dwfs.engine.leasing import Leasing
+from dwfs.engine.lease_manager import Leasing
+from dwfs.engine.metadata_writeback import Ahead
 from dwfs.engine.orphans import Orphans
-from dwfs.tracing import KEPT
+from dwfs.engine.page_cache_fill import Feeder
 
 _SETTLED_S: Final = 0.1  # delay before a grant takes effect
 _SENDING_MAX_S: Final = 14.0  # together with the cache lifetime, fits within the daemon's recall timeout
 
 _Parts: TypeAlias = tuple[Client, Orphans, Flusher, Feeder, Ahead, Leasing]
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("dwfs.engine")
 
 
 class Listener:

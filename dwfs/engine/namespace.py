@@ -11,7 +11,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
-from dwd.namespace.commands import (
+from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     RemoveDirectory,
@@ -21,25 +21,25 @@ from dwd.namespace.commands import (
     SetXattr,
     Unlink,
 )
-from dwd.namespace.outcomes import Done
-from dwd.namespace.whiteouts import LeaveWhiteout
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Barrier, Found, GetXattr, ListXattrs, Lookup, Names, Space, Value, VolumeSpace
-from dwfs.answers import expect
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
-from dwfs.cache.foresight import Foresight
 from dwfs.cache.names import FREE, NameCache
 from dwfs.cache.references import References
-from dwfs.client import Client, NamespaceOperation
+from dwfs.cache.speculative_apply import Foresight
+from dwfs.client.client import Client, NamespaceOperation
+from dwfs.client.replies import expect
 from dwfs.config import MountOptions
-from dwfs.engine.ahead import Ahead
 from dwfs.engine.directories import Directories
 from dwfs.engine.files import CAPABILITIES, Files
 from dwfs.engine.flusher import Flusher
+from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
+from dwfs.engine.metadata_writeback import Ahead
+from dwfs.engine.name_filter_loader import Surveys
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.surveying import Surveys
-from dwfs.handles import Handles
 
 _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
 _ACCESS_ACL: Final = b"system.posix_acl_access"

@@ -12,7 +12,7 @@ from dwfs.cache.blocks import BlockCache
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
 from dwfs.cache.references import References
-from dwfs.client import Client
+from dwfs.client.client import Client
 from dwfs.engine.inodes import Inodes
 
 _PAUSE_S: Final = 0.05  # batching delay; removing a tree creates many orphans at once

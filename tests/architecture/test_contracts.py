@@ -50,7 +50,7 @@ def test_every_module_of_dwd_is_published_or_closed() -> None:
         ("dwd/stray.py", "", "dwd: the layers"),
         ("dwfs/cache/__init__.py", "import time", "The pure packages"),
         ("dwd/gateways/__init__.py", "import dwd.adapters", "Gateways"),
-        ("dwd/app.py", "import pyfuse3", "dwd knows nothing"),
+        ("dwd/daemon/app.py", "import pyfuse3", "dwd knows nothing"),
         ("dwfs/cache/__init__.py", "import dwd.raft", "dwfs sees of dwd"),
     ],
 )

@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from dwd.adapters.durable_files import sync_directory
+from dwd.host.durable_files import sync_directory
 from tests.cluster.mounted import InDoubt, Mounted, Violated
 from tests.cluster.worker import Worker
 

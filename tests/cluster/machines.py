@@ -22,11 +22,11 @@ from typing import Any, Final
 
 import attrs
 
-from dwd.adapters.admin_client import AdminConnection, Process, open_admin
-from dwd.adapters.unix_socket import connect, peer_process
+from dwd.cli.admin_client import AdminConnection, Process, open_admin
+from dwd.host.unix_socket import connect, peer_process
 from dwd.model.errors import DwError, Unreachable
-from dwd.wire.admin import SOCKET_NAME, Failed
-from dwd.wire.verbs import STATISTICS, STOP, StatisticsRequest, StopRequest
+from dwd.wire.admin.protocol import SOCKET_NAME, Failed
+from dwd.wire.admin.registry import STATISTICS, STOP, StatisticsRequest, StopRequest
 from tests.cluster.disks import SmallDisk
 from tests.cluster.networks import Networks
 from tests.cluster.own_clock import set_clock

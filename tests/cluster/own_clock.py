@@ -1,7 +1,7 @@
 """`python -m tests.cluster.own_clock FILE ...`: the command dwd with a time of day of its own, which may jump.
 
 FILE holds by how many nanoseconds it differs from the machine's: 8 bytes, read at each look. Only the time of day is
-another one (what the daemon takes from dwd.adapters.wall_clock); the clock that never jumps is the kernel's, which has
+another one (what the daemon takes from dwd.host.wall_clock); the clock that never jumps is the kernel's, which has
 no other time of day to give either: its time namespaces move the steady clocks only. What OpenSSL itself asks for, to
 see whether a certificate is of age, it takes from the kernel.
 """
@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from dwd.adapters.wall_clock import FileClock
+from dwd.host.wall_clock import FileClock
 
 _offset: Final = struct.Struct("<q")
 
@@ -36,6 +36,6 @@ def _have_own_clock(path: Path) -> None:
 
 if __name__ == "__main__":
     _have_own_clock(Path(sys.argv.pop(1)))
-    from dwd.cli import main
+    from dwd.cli.main import main
 
     sys.exit(main())

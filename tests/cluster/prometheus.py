@@ -13,8 +13,8 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from dwd.wire.alerts import ALERTS
-from dwd.wire.dashboards import DASHBOARDS
+from dwd.monitoring.core.alerts import ALERTS
+from dwd.monitoring.core.dashboards import DASHBOARDS
 from tests.cluster.machines import Machine, free_port
 
 

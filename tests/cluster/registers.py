@@ -20,7 +20,7 @@ from typing import Final
 
 import attrs
 
-from dwd.adapters.durable_files import sync_directory
+from dwd.host.durable_files import sync_directory
 from tests.cluster.mounted import InDoubt, Journal, Mounted, Violated
 from tests.cluster.worker import Worker
 from tests.simulation.linearizability import NEVER, Operation, Verdict, judge

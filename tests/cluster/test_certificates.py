@@ -6,8 +6,8 @@ from typing import Final
 
 import pytest
 
-from dwd.adapters import certificates
 from dwd.model.units import NS_PER_S
+from dwd.security.pki import certificates
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import wait_until
 

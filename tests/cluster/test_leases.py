@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.namespace.commands import FileData, MakeNode, TakeNumbers
+from dwd.statemachine.schema.commands import FileData, MakeNode, TakeNumbers
 from dwd.wire.messages import Changed, Mutate, Request, Store, Stored
 from tests.cluster.machines import Cluster
 from tests.integration.mount_client import MountClient

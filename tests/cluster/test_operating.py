@@ -12,7 +12,7 @@ import pytest
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.units import NS_PER_S
-from dwd.namespace.commands import MakeNode
+from dwd.statemachine.schema.commands import MakeNode
 from dwd.wire.messages import Found, Lookup
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.own_clock import set_clock

@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.adapters.admin_client import AdminConnection
-from dwd.adapters.credentials import Credentials
-from dwd.adapters.peer_dialling import Whom, dial
-from dwd.adapters.unix_socket import connect
+from dwd.cli.admin_client import AdminConnection
+from dwd.host.unix_socket import connect
 from dwd.model.errors import DwError, NotTrusted
 from dwd.model.ids import NodeId
-from dwd.wire.admin import SOCKET_NAME, Failed
+from dwd.net.peer_dialer import Whom, dial
+from dwd.security.pki.credentials import Credentials
+from dwd.wire.admin.ca import CA_STATUS, AuthorityStatusRequest
+from dwd.wire.admin.protocol import SOCKET_NAME, Failed
 from dwd.wire.peer_messages import Purpose
-from dwd.wire.verbs_authority import CA_STATUS, AuthorityStatusRequest
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.test_refusals import refused, try_to_join

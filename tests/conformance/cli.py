@@ -23,16 +23,7 @@ from tests.conformance.outcomes import NotOutcomes, Outcomes, open_outcomes
 from tests.conformance.pjdfstest import run_pjdfstest
 from tests.conformance.record import section, write
 from tests.conformance.results import Result
-from tests.conformance.suites import (
-    Suite,
-    Task,
-    run_dbench,
-    run_fio,
-    run_fsstress,
-    run_fsx,
-    run_ltp,
-    run_stress_ng,
-)
+from tests.conformance.suites import Suite, Task, run_dbench, run_fio, run_fsstress, run_fsx, run_ltp, run_stress_ng
 from tests.conformance.xfstests import run_xfstests
 from tests.mount.volume import ROOT, Volume
 
@@ -75,7 +66,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     result = run_on_fresh_mount(suite, folder, options, outcomes)
     if options.record:
         how = _how(options, outcomes)
-        write(ROOT / "docs/CONFORMANCE.md", options.suite, section(options.suite, result, how))
+        write(ROOT / "docs/results/conformance.md", options.suite, section(options.suite, result, how))
     sys.stdout.write(json.dumps(attrs.asdict(result)) + "\n" if options.json else "\n".join(result.lines()) + "\n")
     return 0 if result.is_clean else 1
 
@@ -89,7 +80,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--only", nargs="+", default=[], metavar="NAME", help="of the suite's tests, these")
     parser.add_argument("--seconds", type=float, default=20, help="of each stressor (default 20)")
     parser.add_argument("--seed", type=int, default=1, help="for the suites that draw (default 1)")
-    parser.add_argument("--record", action="store_true", help="write the outcome to docs/CONFORMANCE.md")
+    parser.add_argument("--record", action="store_true", help="write the outcome to docs/results/conformance.md")
     parser.add_argument(
         "--outcomes",
         type=Path,

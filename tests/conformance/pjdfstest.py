@@ -11,9 +11,9 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from dwd.files.space import METADATA_FLOOR_BYTES
 from dwd.model.limits import LINKS_MAX
 from dwd.model.units import KIB
-from dwd.services.files.space import METADATA_FLOOR_BYTES
 from tests.conformance.results import Result
 from tests.conformance.suites import Task, outcome
 

@@ -1,4 +1,4 @@
-"""docs/CONFORMANCE.md: one section for each suite, written by the run, never by hand."""
+"""docs/results/conformance.md: one section for each suite, written by the run, never by hand."""
 
 import re
 from pathlib import Path

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.adapters import kept_strays
-from dwd.adapters.brick_directory import BrickDirectory, create_brick
-from dwd.adapters.remote_brick import BrickLines, open_remote_brick
+from dwd.bricks.io import quarantine
+from dwd.bricks.io.directory import BrickDirectory, create_brick
+from dwd.bricks.io.remote_brick import BrickLines, open_remote_brick
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
 from dwd.ec.segment_image import build_shards
-from dwd.gateways import brick_serving
+from dwd.gateways.peer import bricks
 from dwd.model.errors import BrickFault, CorruptShard, ShardMissing, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX
@@ -23,7 +23,7 @@ from dwd.ports import Brick
 from dwd.wire import peer_messages
 from dwd.wire.brick_messages import ASIDE_SINCE, NAMES_MAX
 from tests.peers.plant import ONE, TWO, Cluster, Served, serving
-from tests.unit.adapters.brick import BRICK, INDEX, OTHER, SEGMENT, VOLUME, file_of, flip, shards
+from tests.unit.bricks.io.brick import BRICK, INDEX, OTHER, SEGMENT, VOLUME, file_of, flip, shards
 
 
 class Node:
@@ -199,7 +199,7 @@ def test_every_shard_is_listed(subject: Subject) -> None:
 
 def test_what_is_set_aside_comes_back_for_its_own_segment(subject: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
     """Meanwhile it is neither read nor listed, also if it was open; setting it aside again is no error."""
-    monkeypatch.setattr(kept_strays, "reserve_bytes", lambda _: 0)
+    monkeypatch.setattr(quarantine, "reserve_bytes", lambda _: 0)
     brick, (page, body) = subject.brick, shards()[INDEX]
     digest = decode_shard_header(page).digest
     brick.write_shard(SEGMENT, INDEX, (page, body))
@@ -217,7 +217,7 @@ def test_what_is_set_aside_comes_back_for_its_own_segment(subject: Subject, monk
 
 def test_without_room_it_is_deleted_instead(subject: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
     """Strays must not make a volume full."""
-    monkeypatch.setattr(kept_strays, "reserve_bytes", lambda total: total)
+    monkeypatch.setattr(quarantine, "reserve_bytes", lambda total: total)
     subject.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
     assert subject.brick.set_aside(SEGMENT, INDEX)
     assert (list(subject.brick.list_shards()), list(subject.brick.list_aside())) == ([], [])
@@ -226,7 +226,7 @@ def test_without_room_it_is_deleted_instead(subject: Subject, monkeypatch: pytes
 def test_all_that_is_aside_is_listed(subject: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
     """More than one page of them, too."""
     names = [(SegmentId(number), INDEX) for number in range(NAMES_MAX + 1)]
-    monkeypatch.setattr(kept_strays.KeptStrays, "names", lambda _: [f"{one:016x}.{index}" for one, index in names])
+    monkeypatch.setattr(quarantine.KeptStrays, "names", lambda _: [f"{one:016x}.{index}" for one, index in names])
     assert list(subject.brick.list_aside()) == names
 
 
@@ -313,7 +313,7 @@ def test_what_is_not_a_sound_shard_is_not_stored(remote: Subject) -> None:
 def test_bytes_that_changed_on_their_way_are_not_used(remote: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
     """In the other node's memory, say, after they were verified: a range, and a whole body."""
     remote.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
-    monkeypatch.setattr(brick_serving, "xxhash", Liar())
+    monkeypatch.setattr(bricks, "xxhash", Liar())
     for asking in ways_to_read(remote.brick, len(shards()[INDEX][1]))[:2]:
         with pytest.raises(CorruptShard, match=r"shard 0000010000000123\.2: it was damaged on its way from node 1"):
             asking()

@@ -12,12 +12,12 @@ import trio
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber, SessionId
 from dwd.model.inode import Inode
-from dwd.namespace.commands import FileData, MakeNode, SetAttributes, Unlink
+from dwd.statemachine.schema.commands import FileData, MakeNode, SetAttributes, Unlink
 from dwd.wire.messages import Barrier, Found, GetInode, Lookup, Push, Release, Space, VolumeSpace, Welcome
-from dwfs.answers import expect
-from dwfs.client import Client
-from dwfs.connecting import ClientOptions
-from dwfs.watch import Watch
+from dwfs.client.client import Client
+from dwfs.client.fd_poller import Watch
+from dwfs.client.handshake import ClientOptions
+from dwfs.client.replies import expect
 from tests.integration.daemon import Daemon
 from tests.unit.dwfs.engine.fake_client import FakeClient
 

@@ -11,11 +11,11 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from dwd.adapters.sqlite_store import SqliteStore
+from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.ids import LogIndex, VolumeId
-from dwd.namespace.store import Store
-from dwd.namespace.store_layered import LayeredStore
-from dwd.namespace.store_memory import MemoryStore
+from dwd.statemachine.schema.store import Store
+from dwd.statemachine.schema.store_layered import LayeredStore
+from dwd.statemachine.schema.store_memory import MemoryStore
 
 VOLUME = VolumeId(b"contract-of-store")
 LEAST, GREATEST = b"", b"\xff" * 8

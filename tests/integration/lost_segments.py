@@ -3,12 +3,12 @@
 from pathlib import Path
 from typing import Final
 
-from dwd.adapters.data_folder import DataFolder, read_identity
-from dwd.adapters.sqlite_file import SqliteFile
+from dwd.host.data_dir import DataFolder, read_identity
+from dwd.metastore.sqlite_file import SqliteFile
 from dwd.model.ids import BrickId, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.namespace import keys, records
+from dwd.statemachine.schema import keys, records
 
 LOST: Final = 100_000
 

@@ -15,8 +15,8 @@ import attrs
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
-from dwd.namespace.commands import FileData, MakeNode, SetAttributes, TakeNumbers, Unlink
-from dwd.namespace.outcomes import Done
+from dwd.statemachine.schema.commands import FileData, MakeNode, SetAttributes, TakeNumbers, Unlink
+from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
     Acknowledged,

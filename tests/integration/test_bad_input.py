@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import xxhash
 
-from dwd.adapters.brick_identity import _COPIES
+from dwd.bricks.io.identity import _COPIES
 from dwd.codec.page import PAGE_BYTES
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, fingerprint, flip, wait_until

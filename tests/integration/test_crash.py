@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.namespace.commands import MakeNode, Unlink
+from dwd.statemachine.schema.commands import MakeNode, Unlink
 from dwd.wire.messages import Changed, Failed, Stored
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import MountClient

@@ -8,10 +8,10 @@ from contextlib import contextmanager, suppress
 from urllib.parse import urlsplit
 
 from dwd.codec.frame import HEADER_BYTES, encode_header
-from dwd.gateways import http
+from dwd.gateways.web import http
 from dwd.model.limits import CONNECTIONS_MAX
-from dwd.wire.admin import SOCKET_NAME, encode_call
-from dwd.wire.verbs import VERBS
+from dwd.wire.admin.protocol import SOCKET_NAME, encode_call
+from dwd.wire.admin.registry import VERBS
 from dwfs.config import SOCKET_NAME as MOUNT_SOCKET_NAME
 from tests.integration.daemon import Daemon, dwd, wait_until
 from tests.integration.test_metrics import address

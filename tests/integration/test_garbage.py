@@ -9,7 +9,7 @@ import pytest
 
 from dwd.model.ids import InodeNumber, RequestNumber
 from dwd.model.units import KIB, MIB
-from dwd.namespace.commands import FileData
+from dwd.statemachine.schema.commands import FileData
 from dwd.wire.messages import Store
 from tests.integration.daemon import Daemon, wait_until
 from tests.integration.mount_client import MountClient

@@ -13,7 +13,7 @@ from dwd.codec.frame import HEADER_BYTES, encode_header
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.model.units import MIB
-from dwd.namespace.commands import MakeNode
+from dwd.statemachine.schema.commands import MakeNode
 from dwd.wire.messages import (
     Changed,
     Entries,

@@ -14,8 +14,8 @@ import msgspec
 import pytest
 
 from dwd.codec.frame import encode_header
-from dwd.wire.admin import CALL_BYTES_MAX, SOCKET_NAME
-from dwd.wire.verbs import VERBS
+from dwd.wire.admin.protocol import CALL_BYTES_MAX, SOCKET_NAME
+from dwd.wire.admin.registry import VERBS
 from dwfs.config import SOCKET_NAME as MOUNT_SOCKET_NAME
 from tests.integration.daemon import Daemon, dwd
 from tests.properties.mangling import OUTER, other_values

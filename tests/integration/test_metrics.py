@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from dwd.wire.messages import Acknowledged, Goodbye, Measured
 from dwd.wire.metric import SECONDS_BOUNDS, Kind
 from dwd.wire.metrics import METRICS
-from dwd.wire.mount_figures import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountFigures, OperationTimes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd
 

@@ -15,7 +15,7 @@ import pytest
 
 from dwd.wire.messages import Measured
 from dwd.wire.metric import SECONDS_BOUNDS
-from dwd.wire.mount_figures import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountFigures, OperationTimes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
 

@@ -8,8 +8,8 @@ import pytest
 
 from dwd.model.errors import BadRequest, VolumeMismatch
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber
-from dwd.namespace.commands import FileData, TakeNumbers, Unlink
-from dwd.namespace.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.commands import FileData, TakeNumbers, Unlink
+from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
     Acknowledged,

@@ -20,7 +20,7 @@ from dwd.model.limits import (
     SEGMENT_BYTES_MAX,
 )
 from dwd.model.units import KIB, MIB
-from dwd.namespace.commands import FileData
+from dwd.statemachine.schema.commands import FileData
 from dwd.wire.messages import Read, Store, encode_message
 from tests.integration.daemon import Daemon, dwd, flip, wait_until
 from tests.integration.mount_client import Refused

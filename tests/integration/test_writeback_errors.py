@@ -13,9 +13,9 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from dwd.adapters import sqlite_file
-from dwd.adapters.sqlite_file import SqliteFile
-from dwd.adapters.wal_file import open_wal
+from dwd.metastore import sqlite_file
+from dwd.metastore.sqlite_file import SqliteFile
+from dwd.metastore.wal_file import open_wal
 from dwd.model.errors import StoreFailed, WalFault
 
 pytestmark = [pytest.mark.mount, pytest.mark.skipif(os.getuid() != 0, reason="loop devices need root")]

@@ -13,9 +13,9 @@ from typing import Final
 import attrs
 
 from dwd.model.ids import SessionId
-from dwd.namespace.commands import Rename, SetAttributes, StoreData, Unlink
-from dwd.namespace.leases import LEASED
-from dwd.namespace.outcomes import Done, Refused
+from dwd.statemachine.namespace.leases import LEASED
+from dwd.statemachine.schema.commands import Rename, SetAttributes, StoreData, Unlink
+from dwd.statemachine.schema.outcomes import Done, Refused
 from tests.lease_simulation.history import NEVER, SLOT_BYTES, SLOTS, Deed, Fact, Forbidden, History, Move, Value
 
 

@@ -13,32 +13,32 @@ from typing import Any, Final, cast
 import attrs
 import trio
 
-from dwd.gateways.mount_rpc import MountConnection
-from dwd.gateways.mount_services import MountServices
-from dwd.gateways.places import Place, Places
+from dwd.consensus.reply_batching import Telling
+from dwd.consensus.role import Part
+from dwd.files.apply_events import Watching
+from dwd.files.mount_metrics import MountMeasures
+from dwd.files.mounts import Mounts
+from dwd.files.orphans import Orphanage
+from dwd.files.reader import FileReader
+from dwd.files.writer import FileWriter
+from dwd.gateways.mount.rpc import MountConnection
+from dwd.gateways.mount.services import MountServices
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.read_consistency import Freshness
+from dwd.metadata.routing import Asked, Router
 from dwd.model.errors import DwError, NotLeader, Unreachable
 from dwd.model.ids import LogIndex, NodeId, SessionId, Term, VolumeId
 from dwd.model.units import NS_PER_S
-from dwd.namespace.apply import apply
-from dwd.namespace.commands import Command, MakeVolume
-from dwd.namespace.outcomes import Outcome
-from dwd.namespace.state import State
-from dwd.namespace.store_memory import MemoryStore
-from dwd.services.consensus.part import Part
-from dwd.services.consensus.telling import Telling
-from dwd.services.files.mount_measures import MountMeasures
-from dwd.services.files.mounts import Mounts
-from dwd.services.files.orphans import Orphanage
-from dwd.services.files.reading import FileReader
-from dwd.services.files.storing import FileWriter
-from dwd.services.files.watching import Watching
-from dwd.services.metadata.freshness import Freshness
-from dwd.services.metadata.metadata import Metadata
-from dwd.services.metadata.routing import Asked, Router
-from dwd.services.watch.tracing import Tracing
+from dwd.net.connection_slots import Place, Places
+from dwd.runtime.tracing import Tracing
+from dwd.statemachine.apply import apply
+from dwd.statemachine.schema.commands import Command, MakeVolume
+from dwd.statemachine.schema.outcomes import Outcome
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.store_memory import MemoryStore
 from tests.lease_simulation.history import Entry, Forbidden, History
 from tests.lease_simulation.processes import End, Mailbox, Process
-from tests.unit.services.stand_ins import NoSyncs
+from tests.unit.fixtures.fakes import NoSyncs
 
 _ROOM: Final = SimpleNamespace(available=1 << 40)
 _SPACE: Final[Any] = SimpleNamespace(room=lambda: _ROOM, check_metadata=lambda: None, is_roomy=True)

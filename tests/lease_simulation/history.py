@@ -6,8 +6,8 @@ from typing import Final, TypeAlias
 import attrs
 
 from dwd.model.ids import SessionId
-from dwd.namespace.commands import Command, Operation
-from dwd.namespace.outcomes import Outcome
+from dwd.statemachine.schema.commands import Command, Operation
+from dwd.statemachine.schema.outcomes import Outcome
 
 NEVER: Final = 1 << 60
 SLOTS: Final = 3  # of a file; a write fills one, with the moment at which it began

@@ -4,7 +4,7 @@ import errno
 import stat
 
 from dwd.model.ids import ROOT
-from dwd.namespace import commands
+from dwd.statemachine.schema import commands
 from tests.lease_simulation.history import Fact, Value
 
 

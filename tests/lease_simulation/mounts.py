@@ -14,19 +14,19 @@ import trio
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber, SessionId
 from dwd.model.inode import Inode
-from dwd.namespace import commands
-from dwd.namespace.outcomes import Done
+from dwd.statemachine.schema import commands
+from dwd.statemachine.schema.outcomes import Done
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
-from dwfs.calls import Call
-from dwfs.client import Client, NamespaceOperation
+from dwfs.client.calls import Call
+from dwfs.client.client import Client, NamespaceOperation
+from dwfs.client.fd_poller import NOTHING, Ready
+from dwfs.client.handshake import ClientOptions
+from dwfs.client.waits import Patience
 from dwfs.config import MountOptions
-from dwfs.connecting import ClientOptions
 from dwfs.engine.assembly import assemble
 from dwfs.engine.listener import Listener
-from dwfs.patience import Patience
-from dwfs.watch import NOTHING, Ready
 from tests.lease_simulation.history import SLOT_BYTES, SLOTS, Deed, History
 from tests.lease_simulation.processes import End, Process
 

@@ -11,10 +11,10 @@ from typing import Final
 from tests.simulation.mutating import ROOT, place
 from tests.simulation.mutation import Edit, Mutation, one
 
-_TABLE: Final = "dwd/namespace/leases.py"
-_RECALLING: Final = "dwd/services/files/recalling.py"
+_TABLE: Final = "dwd/statemachine/namespace/leases.py"
+_RECALLING: Final = "dwd/files/lease_recall.py"
 _HELD: Final = "dwfs/cache/leases.py"
-_LEASING: Final = "dwfs/engine/leasing.py"
+_LEASING: Final = "dwfs/engine/lease_manager.py"
 _FILES: Final = "dwfs/engine/files.py"
 _NAMESPACE: Final = "dwfs/engine/namespace.py"
 _SEEN: Final = "what one did, every other sees"
@@ -30,19 +30,19 @@ ALL: Final = (
         "and (to_write or lease.writes)", "and lease.writes",
     ),
     one(
-        "answers last beyond a change", _SEEN, "dwd/services/files/watching.py",
+        "answers last beyond a change", _SEEN, "dwd/files/apply_events.py",
         "self.mounts.lasting.end()", "pass",
     ),
     one(
-        "an answer is taken to last while the daemon's word is unread", _SEEN, "dwfs/client.py",
+        "an answer is taken to last while the daemon's word is unread", _SEEN, "dwfs/client/client.py",
         " and not self._watch.look().daemon", "",
     ),
     one(
-        "a query does not wait for a write lease", _SEEN, "dwd/gateways/mount_leases.py",
+        "a query does not wait for a write lease", _SEEN, "dwd/gateways/mount/leases.py",
         "if not leases.table(state).has_other_writers(session):", "if True:",
     ),
     one(
-        "a listing does not wait for the leases on its entries", _SEEN, "dwd/gateways/mount_leases.py",
+        "a listing does not wait for the leases on its entries", _SEEN, "dwd/gateways/mount/leases.py",
         "[query.number, *queries.numbers_listed(state, query.number, query.cookie, query.entries_max)]",
         "[query.number]",
     ),
@@ -63,7 +63,7 @@ ALL: Final = (
         "self._names.forget(number, self._inodes.cache.changes)", "pass",
     ),
     one(
-        "a change is foreseen of which one inode is leased", _SEEN, "dwfs/engine/ahead.py",
+        "a change is foreseen of which one inode is leased", _SEEN, "dwfs/engine/metadata_writeback.py",
         "all(map(leases.to_write, touched))", "any(map(leases.to_write, touched))",
     ),
     one("a term never ends", _TERM, _HELD, "return left > 0", "return True"),
@@ -80,15 +80,15 @@ ALL: Final = (
         "if is_lost and not", "if False and not",
     ),
     one(
-        "a fenced change is told to nobody", _FENCE, "dwfs/engine/ahead.py",
+        "a fenced change is told to nobody", _FENCE, "dwfs/engine/metadata_writeback.py",
         "if _was_never_there(foreseen.operation, failure):", "if True:",
     ),
     one(
-        "a question does not wait for what was foreseen", _ORDER, "dwd/gateways/mount_leases.py",
+        "a question does not wait for what was foreseen", _ORDER, "dwd/gateways/mount/leases.py",
         "return self._ended < self._submitted and", "return False and",
     ),
     one(
-        "a convoy leaves before the last has come", _ORDER, "dwd/services/metadata/convoys.py",
+        "a convoy leaves before the last has come", _ORDER, "dwd/metadata/ordered_batches.py",
         "return [list(convoy.under_way) for convoy in ready]",
         "return [[change] for convoy in ready for change in convoy.under_way]",
     ),

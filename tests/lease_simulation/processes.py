@@ -272,8 +272,8 @@ def simulated(seed: int, clock: Clock, stamp: Callable[[], int]) -> Iterator[Non
         "trio.lowlevel.wait_readable": End.wait_readable,
         "trio.lowlevel.wait_writable": End.wait_writable,
         "trio.lowlevel.notify_closing": End.notify_closing,
-        "dwd.gateways.channel.socket": sockets,
-        "dwfs.engine.ahead.stamp": stamp,
+        "dwd.net.channel.socket": sockets,
+        "dwfs.engine.metadata_writeback.stamp": stamp,
         "dwfs.engine.files.stamp": stamp,
     }
     with ExitStack() as stack:

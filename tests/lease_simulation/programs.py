@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from dwd.model.ids import InodeNumber
-from dwd.namespace import commands
+from dwd.statemachine.schema import commands
 from tests.lease_simulation.history import SLOT_BYTES, SLOTS, Deed
 from tests.lease_simulation.mounts import NAMES, XATTR, Mount
 

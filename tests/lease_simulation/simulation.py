@@ -11,10 +11,10 @@ import attrs
 import trio
 
 from dwd.model.ids import ROOT, InodeNumber, NodeId
-from dwd.namespace.commands import MakeNode
-from dwd.namespace.lease_commands import RevokeLeases
-from dwd.namespace.leases import FENCED, table
-from dwd.namespace.records import LeaseRecord, LeaseStanding
+from dwd.statemachine.namespace.leases import FENCED, table
+from dwd.statemachine.schema.commands import MakeNode
+from dwd.statemachine.schema.lease_commands import RevokeLeases
+from dwd.statemachine.schema.records import LeaseRecord, LeaseStanding
 from dwfs.cache.leases import WRITE_IDLE_S
 from dwfs.config import MountOptions
 from tests.lease_simulation.daemons import Daemon, Disk, Log

@@ -14,7 +14,7 @@ _ANSWERED_HERE: Final = ("stat", "readdir", "rename")  # by the mount itself, wh
 
 
 def suffer(case: str, asking: Sequence[Asker], allowed: Collection[str], timeout_s: float) -> None:
-    """Let all ask, and a part of them be killed; the row that is printed is one of docs/TESTING.md."""
+    """Let all ask, and a part of them be killed; the row that is printed is one of docs/development/testing.md."""
     ask(asking)
     ends: dict[str, list[tuple[str, float]]] = {}
     with ThreadPoolExecutor(len(asking)) as pool:

@@ -27,7 +27,7 @@ import time
 from dwd.placement import health
 from dwd.services.bricks import bricks
 health.SLOW_HOLD_S, health.SUSPECT_S_MAX, bricks._PERIOD_S = 1.0, 3.0, 0.1
-from dwd.cli import main
+from dwd.cli.main import main
 sys.exit(main())
 """
 

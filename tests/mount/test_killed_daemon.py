@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from dwfs.asking import state_of
+from dwfs.cli.diagnostics_client import state_of
 from tests.mount import crash_load
 from tests.mount.crash_load import Board, Verdict
 from tests.mount.volume import Volume, dwfs, environment, wait_until, wait_until_ended

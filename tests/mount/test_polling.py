@@ -1,4 +1,4 @@
-"""The wait of dwfs.polling in the installed pyfuse3, on a real mount; and that an idle mount rests."""
+"""The wait of dwfs.fuse.request_wait in the installed pyfuse3, on a real mount; and that an idle mount rests."""
 
 import os
 import subprocess
@@ -18,7 +18,7 @@ _TINY = """
 import errno, os, stat, sys
 import pyfuse3, trio
 from dwfs import polling
-from dwfs.watch import Watch
+from dwfs.client.fd_poller import Watch
 
 class Tiny(pyfuse3.Operations):
     async def getattr(self, inode, ctx=None):

@@ -16,9 +16,9 @@ from typing import Final
 
 import pytest
 
-from dwd import cli
-from dwd.adapters.node_facts import mount_facts
-from dwd.model.shown import shown_name
+from dwd.cli import main
+from dwd.model.escaping import shown_name
+from dwd.monitoring.io.diagnostics import mount_facts
 from dwfs.mounts import find_mount
 from tests.mount.volume import Mount, Volume, dwfs, run
 
@@ -120,7 +120,7 @@ def test_what_is_printed_is_printable(
 ) -> None:
     """One control character, raw byte or mark that turns the line around, and a name could forge what is read."""
     words = _commands(nasty)[name]
-    code = cli.main([*map(str, words), *(["--json"] if as_json else [])])  # in this process: to start one takes longer
+    code = main.main([*map(str, words), *(["--json"] if as_json else [])])  # in this process: to start one takes longer
     out, err = capfd.readouterr()
     text = _harmless(out + err)
     assert "Traceback" not in text

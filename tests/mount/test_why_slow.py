@@ -23,12 +23,12 @@ def fdatasync(descriptor):
     time.sleep(0.15 if "wal" in os.readlink(f"/proc/self/fd/{descriptor}") else 0)
     quick(descriptor)
 os.fdatasync = fdatasync
-from dwd.cli import main
+from dwd.cli.main import main
 sys.exit(main())
 """
 _AS_NOBODY: Final = f"""
 import os, sys
-from dwfs.cli import main
+from dwfs.cli.main import main
 os.setuid({NOBODY})  # now: not everybody may run this Python
 sys.exit(main())
 """

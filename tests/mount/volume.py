@@ -23,14 +23,14 @@ from typing import Any, Final
 
 import attrs
 
-from dwd import cli
-from dwd.adapters.admin_client import open_admin
-from dwd.gateways.arguments import Parser, request_of
-from dwd.gateways.terminal import report_json
+from dwd.cli import main
+from dwd.cli.admin_client import open_admin
+from dwd.cli.arguments import Parser, request_of
+from dwd.cli.render import report_json
+from dwd.host.cli_exit import failure_json
 from dwd.model.errors import DwError
-from dwd.printing import failure_json
-from dwd.wire.admin import Failed, failed
-from dwd.wire.verbs import VERBS
+from dwd.wire.admin.protocol import Failed, failed
+from dwd.wire.admin.registry import VERBS
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 NOBODY: Final = 65534
@@ -104,8 +104,8 @@ def asked(data: Path, verb: str, *arguments: object, check: bool = True) -> dict
     parsed = _parser().parse_args(words)
     known = VERBS[parsed.verb]
     try:
-        request = request_of(known, parsed, partial(cli._complete, data))
-        if known.name in cli._PERFORMED_HERE or request.endangers:
+        request = request_of(known, parsed, partial(main._complete, data))
+        if known.name in main._PERFORMED_HERE or request.endangers:
             printed = dwd(*words, check=check).stdout
         else:
             with open_admin(data) as connection:
@@ -122,7 +122,7 @@ def asked(data: Path, verb: str, *arguments: object, check: bool = True) -> dict
 
 @cache
 def _parser() -> Parser:
-    return cli.build_parser()
+    return main.build_parser()
 
 
 def wait_until(condition: Callable[[], object], what: str, seconds: float = _PATIENCE_S) -> None:

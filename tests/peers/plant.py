@@ -9,27 +9,27 @@ import attrs
 import trio
 import xxhash
 
-from dwd.adapters import certificates
-from dwd.adapters.authority_files import Issuer
-from dwd.adapters.certificates import Authority
-from dwd.adapters.cluster_folder import ClusterFolder
-from dwd.adapters.credentials import Credentials
-from dwd.adapters.peer_links import PeerLinks
-from dwd.adapters.peer_listener import open_peer_listener
-from dwd.adapters.wall_clock import SystemClock
 from dwd.codec.node_settings import NodeSettings
-from dwd.gateways.brick_serving import BrickServing
-from dwd.gateways.peer_calls import CallServices
-from dwd.gateways.peers import PeerGateway, PeerServices
-from dwd.gateways.region_serving import RegionServices
+from dwd.gateways.peer.bricks import BrickServing
+from dwd.gateways.peer.calls import CallServices
+from dwd.gateways.peer.geo import RegionServices
+from dwd.gateways.peer.server import PeerGateway, PeerServices
+from dwd.host.wall_clock import SystemClock
 from dwd.model.errors import BadToken, DwError, Fault, NotTrusted, Unreachable
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, NodeId, SegmentId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
 from dwd.model.region import RegionId
-from dwd.namespace.outcomes import Done
+from dwd.net.peer_links import PeerLinks
+from dwd.net.peer_listener import open_peer_listener
 from dwd.ports import Brick
 from dwd.raft.types import Message
-from dwd.services.watch.tracing import Tracing
+from dwd.runtime.tracing import Tracing
+from dwd.security.pki import certificates
+from dwd.security.pki.ca_files import Issuer
+from dwd.security.pki.certificates import Authority
+from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.credentials import Credentials
+from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import TracingWanted
 from dwd.wire.peer_messages import (
     Accepted,

@@ -12,25 +12,18 @@ import msgspec
 import pytest
 import trio
 
-from dwd.adapters import peer_dialling, peer_lines
-from dwd.adapters.blocking_line import BlockingLine
-from dwd.adapters.brick_directory import BrickDirectory, create_brick
-from dwd.adapters.peer_dialling import Whom, dial
+from dwd.bricks.io.directory import BrickDirectory, create_brick
 from dwd.codec.frame import encode_header
-from dwd.gateways import peers
+from dwd.gateways.peer import server
 from dwd.model.errors import DwError, Overloaded, Unreachable
 from dwd.model.ids import LogIndex, Term
+from dwd.net import peer_connections, peer_dialer
+from dwd.net.blocking_connection import BlockingLine
+from dwd.net.peer_dialer import Whom, dial
 from dwd.raft.types import Heartbeat, Message
-from dwd.wire.peer_messages import (
-    AdminCall,
-    AskStateHash,
-    PeerHello,
-    Purpose,
-    StateHash,
-    encode_peer,
-)
+from dwd.wire.peer_messages import AdminCall, AskStateHash, PeerHello, Purpose, StateHash, encode_peer
 from tests.peers.plant import ONE, TWO, VOLUME, Cluster, Linked, Served, failure_of, linking, serving
-from tests.unit.adapters.brick import BRICK
+from tests.unit.bricks.io.brick import BRICK
 
 
 @pytest.fixture
@@ -211,7 +204,7 @@ async def test_wild_values_in_every_request_are_answered_or_end_the_connection(
 
 async def test_strangers_push_out_only_each_other(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Who connects and says nothing loses its place to the next; a member gets in all the time."""
-    monkeypatch.setattr(peers, "PEER_STRANGERS_MAX", 4)
+    monkeypatch.setattr(server, "PEER_STRANGERS_MAX", 4)
     async with one_and_two(cluster) as (one, two):
         crowd = [await trio.to_thread.run_sync(plain, one) for _ in range(20)]
         for connection in crowd[:10]:
@@ -225,7 +218,7 @@ async def test_strangers_push_out_only_each_other(cluster: Cluster, monkeypatch:
 
 async def test_silence_before_the_greeting_is_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Before TLS, after it, and within the greeting."""
-    monkeypatch.setattr(peers, "_GREETING_S_MAX", 0.3)
+    monkeypatch.setattr(server, "_GREETING_S_MAX", 0.3)
     async with one_and_two(cluster) as (one, _):
         silent = await trio.to_thread.run_sync(plain, one)
         assert await trio.to_thread.run_sync(ends, silent)
@@ -251,7 +244,7 @@ async def frozen() -> AsyncIterator[str]:
 
 async def test_a_port_that_says_nothing_costs_a_bounded_time(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """A dial ends; calls that wait for it end, and the next fail at once."""
-    monkeypatch.setattr(peer_dialling, "DIAL_S_MAX", 0.3)
+    monkeypatch.setattr(peer_dialer, "DIAL_S_MAX", 0.3)
     async with frozen() as address, linking(cluster.node(TWO), {ONE: address}) as two:
         failure = await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 60))
         assert isinstance(failure, Unreachable)
@@ -301,7 +294,7 @@ async def test_a_stalled_peer_costs_bounded_memory_and_no_time(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The outbox fills up, what does not fit is dropped and said, and sending never waits; later all goes on."""
-    monkeypatch.setattr(peer_lines, "_OUTBOX_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(peer_connections, "_OUTBOX_BYTES_MAX", 1 << 20)
     async with serving(cluster, ONE) as one, trio.open_nursery() as nursery:
         relay = Relay(one.address)
         await nursery.start(relay.run)
@@ -331,7 +324,7 @@ async def test_calls_that_a_peer_does_not_take_are_bounded_in_bytes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Few calls may be long: what the peer has not read fills the outbox, and then each is refused at once."""
-    monkeypatch.setattr(peer_lines, "_OUTBOX_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr(peer_connections, "_OUTBOX_BYTES_MAX", 4 << 20)
     long = AdminCall("x", bytes(1 << 20))
     answers: list[object] = []
     async with serving(cluster, ONE) as one, trio.open_nursery() as nursery:
@@ -360,7 +353,7 @@ async def test_calls_that_a_peer_does_not_take_are_bounded_in_bytes(
 
 async def test_a_connection_without_a_word_is_hung_up_on(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """A half-open one: calls wait and nothing comes, though the system says that it is connected."""
-    monkeypatch.setattr(peer_lines, "_STALLED_S", 0.3)
+    monkeypatch.setattr(peer_connections, "_STALLED_S", 0.3)
     async with serving(cluster, ONE) as one, trio.open_nursery() as nursery:
         relay = Relay(one.address)
         await nursery.start(relay.run)
@@ -383,7 +376,7 @@ async def test_a_connection_without_a_word_is_hung_up_on(cluster: Cluster, monke
 
 async def test_too_many_calls_at_once_are_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The bound is said at once; those that were taken are answered."""
-    monkeypatch.setattr(peer_lines, "_CALLS_MAX", 100)
+    monkeypatch.setattr(peer_connections, "_CALLS_MAX", 100)
     async with serving(cluster, ONE) as one, linking(cluster.node(TWO), {ONE: one.address}) as two:
         await two.until(lambda: ONE in two.links.connected())
         one.office.hold = trio.Event()

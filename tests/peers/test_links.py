@@ -7,14 +7,14 @@ import pytest
 import trio
 import trio.lowlevel
 
-from dwd.adapters.wall_clock import SystemClock
-from dwd.gateways import peer_calls
+from dwd.gateways.peer import calls
+from dwd.host.wall_clock import SystemClock
 from dwd.model.errors import Fault, NotAMember, ProtocolMismatch, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, Term
 from dwd.model.trace import TRACE, Active
-from dwd.namespace.commands import Unlink
 from dwd.raft.types import Append, Entry, EntryKind, Heartbeat, Message
-from dwd.services.watch.tracing import Tracing
+from dwd.runtime.tracing import Tracing
+from dwd.statemachine.schema.commands import Unlink
 from dwd.wire import peer_messages
 from dwd.wire.messages import TracingWanted
 from dwd.wire.peer_messages import (
@@ -127,7 +127,7 @@ async def test_bytes_of_a_snapshot_that_changed_on_their_way_are_not_used(
     async with serving(cluster, ONE) as one, linking(cluster.node(TWO), {ONE: one.address}) as two:
         one.office.content = b"content"
         with monkeypatch.context() as lying:
-            lying.setattr(peer_calls, "xxhash", Liar())
+            lying.setattr(calls, "xxhash", Liar())
             failure = await failure_of(lambda: two.links.ask(ONE, FetchSnapshot(b"newest", 0), 5))
         assert isinstance(failure, Unreachable)
         assert "damaged on their way from node 1" in str(failure)

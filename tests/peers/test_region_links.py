@@ -12,15 +12,15 @@ import trio
 import zstandard
 from trio.testing import assert_no_checkpoints
 
-from dwd.adapters import peer_dialling
-from dwd.adapters.region_links import RegionLinks
-from dwd.gateways import region_serving
+from dwd.gateways.peer import geo
+from dwd.geo.io.region_links import RegionLinks
 from dwd.model.errors import BadRequest, DwError, Unreachable
 from dwd.model.ids import LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.region import RegionId, RegionStanding
 from dwd.model.trace import TRACE, Active
 from dwd.model.units import KIB, MIB
-from dwd.namespace.records import RegionRecord
+from dwd.net import peer_dialer
+from dwd.statemachine.schema.records import RegionRecord
 from dwd.wire import peer_messages
 from dwd.wire.peer_messages import encode_peer
 from dwd.wire.region_messages import (
@@ -103,7 +103,7 @@ async def test_a_segment_that_packs_to_more_than_a_body_comes(tmp_path: Path) ->
 
 async def test_noise_that_goes_along_waits_for_no_thread() -> None:
     """Another region's answer would overtake it meanwhile."""
-    connection = region_serving.RegionServing(Mock(), Mock(), OTHER, peer_messages.PEER_PROTOCOL_MOST)
+    connection = geo.RegionServing(Mock(), Mock(), OTHER, peer_messages.PEER_PROTOCOL_MOST)
     with assert_no_checkpoints():
         assert await connection._pack(NOISE, b"") is None
     assert await connection._pack(TEXT, b"") is not None
@@ -159,8 +159,8 @@ async def test_an_older_region_is_understood(tmp_path: Path, monkeypatch: pytest
 
 async def test_a_region_that_is_too_new_is_told_both_versions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither guesses, and both read the same words: "this one" would be the other for who called."""
-    monkeypatch.setattr(peer_dialling, "PEER_PROTOCOL_LEAST", 98)
-    monkeypatch.setattr(peer_dialling, "PEER_PROTOCOL_MOST", 99)
+    monkeypatch.setattr(peer_dialer, "PEER_PROTOCOL_LEAST", 98)
+    monkeypatch.setattr(peer_dialer, "PEER_PROTOCOL_MOST", 99)
     with pytest.RaisesGroup(
         pytest.RaisesExc(DwError, match="calls speaks protocol versions 98 to 99, the one that answers 1 to"),
         flatten_subgroups=True,
@@ -173,7 +173,7 @@ async def test_a_bomb_is_an_error_of_whoever_sent_it(tmp_path: Path, monkeypatch
     """The caller is told; the connection goes on."""
     bomb = encode_peer(PackedReply(3, zstandard.ZstdCompressor().compress(bytes(100 * MIB))))
     async with linked(tmp_path) as link:
-        monkeypatch.setattr(region_serving, "pack_reply", lambda *_: bomb)
+        monkeypatch.setattr(geo, "pack_reply", lambda *_: bomb)
         with pytest.raises(BadRequest, match="would come to"):
             await link.fetch(TEXT)
         monkeypatch.undo()
@@ -187,7 +187,7 @@ async def test_what_cannot_be_is_refused_on_both_sides(tmp_path: Path, monkeypat
         with pytest.raises(BadRequest):
             await link.links.ask(RegionId(1), nowhere, 5)
         assert not link.office.fed
-        monkeypatch.setattr(region_serving, "check_region_request", lambda _: None)
+        monkeypatch.setattr(geo, "check_region_request", lambda _: None)
         with pytest.raises(BadRequest):
             await link.links.ask(RegionId(1), nowhere, 5)
         assert link.office.fed == [nowhere]

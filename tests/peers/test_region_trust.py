@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.adapters import certificates
-from dwd.adapters.credentials import Credentials, RegionCredentials
-from dwd.adapters.joining import ask_to_enter
-from dwd.adapters.peer_dialling import Whom, dial
-from dwd.adapters.region_links import RegionLinks
 from dwd.codec.join_token import JoinToken
+from dwd.geo.io.region_links import RegionLinks
 from dwd.model.errors import BadToken, DwError, NotTrusted, ShutOut, Unreachable
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.model.region import RegionId, RegionStanding
-from dwd.namespace.records import RegionRecord
+from dwd.net.join_client import ask_to_enter
+from dwd.net.peer_dialer import Whom, dial
+from dwd.security.pki import certificates
+from dwd.security.pki.credentials import Credentials, RegionCredentials
+from dwd.statemachine.schema.records import RegionRecord
 from dwd.wire.peer_messages import Purpose
 from dwd.wire.region_messages import AskFeed, Feed, JoinRegion
 from tests.peers.plant import ONE, SECRET, TWO, VOLUME, Cluster, Served, failure_of, serving

@@ -6,14 +6,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.adapters import certificates, peer_lines
-from dwd.adapters.certificates import Authority
-from dwd.adapters.credentials import Credentials
-from dwd.adapters.peer_dialling import Whom, _connected, _greet, dial
-from dwd.adapters.remote_brick import BrickLines
-from dwd.adapters.tls_stream import TlsStream
+from dwd.bricks.io.remote_brick import BrickLines
 from dwd.model.errors import BrickFault, NotTrusted, Unreachable
 from dwd.model.ids import LogIndex, NodeId
+from dwd.net import peer_connections
+from dwd.net.peer_dialer import Whom, _connected, _greet, dial
+from dwd.net.tls_stream import TlsStream
+from dwd.security.pki import certificates
+from dwd.security.pki.certificates import Authority
+from dwd.security.pki.credentials import Credentials
 from dwd.wire.peer_messages import AdminAnswer, AdminCall, AskStateHash, PeerReply, Purpose, StateHash
 from tests.peers.plant import ONE, TWO, VOLUME, Cluster, Linked, linking, serving
 
@@ -76,7 +77,7 @@ async def test_a_link_that_is_always_busy_is_dialled_anew_too(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A call that takes too long is broken off; nothing that waited for the new connection is."""
-    monkeypatch.setattr(peer_lines, "_DRAIN_S_MAX", 0.2)
+    monkeypatch.setattr(peer_connections, "_DRAIN_S_MAX", 0.2)
     credentials = cluster.node(TWO)
     async with serving(cluster, ONE) as one, linking(credentials, {ONE: one.address}) as two:
         one.office.hold = trio.Event()
@@ -100,7 +101,7 @@ async def test_a_link_that_was_being_dialled(cluster: Cluster, monkeypatch: pyte
         await go.wait()
         return stream
 
-    monkeypatch.setattr(peer_lines, "dial", slow)
+    monkeypatch.setattr(peer_connections, "dial", slow)
     async with serving(cluster, ONE) as one, linking(credentials, {ONE: one.address}) as two:
         await two.until(lambda: len(dialled) == 2)
         credentials.reload()

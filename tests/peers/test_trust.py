@@ -8,22 +8,14 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from dwd.adapters.blocking_line import BlockingLine
-from dwd.adapters.credentials import Credentials, joining_context
-from dwd.adapters.joining import ask_to_join
-from dwd.adapters.peer_dialling import Whom, dial
 from dwd.codec.join_token import JoinToken
-from dwd.gateways import peers
-from dwd.model.errors import (
-    BadToken,
-    DwError,
-    NotAMember,
-    NotTrusted,
-    ProtocolMismatch,
-    Unreachable,
-    VolumeMismatch,
-)
+from dwd.gateways.peer import server
+from dwd.model.errors import BadToken, DwError, NotAMember, NotTrusted, ProtocolMismatch, Unreachable, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, VolumeId
+from dwd.net.blocking_connection import BlockingLine
+from dwd.net.join_client import ask_to_join
+from dwd.net.peer_dialer import Whom, dial
+from dwd.security.pki.credentials import Credentials, joining_context
 from dwd.wire import peer_messages
 from dwd.wire.failures import revived
 from dwd.wire.peer_messages import (
@@ -297,7 +289,7 @@ async def test_who_says_that_it_joins_and_does_not_keeps_nobody_out(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It needs no token for that: the longest silent makes room for the next."""
-    monkeypatch.setattr(peers, "_JOINING_MAX", 2)
+    monkeypatch.setattr(server, "_JOINING_MAX", 2)
     csr = cluster.folders[ONE].joining_request()
     async with serving(cluster, ONE) as one:
 

@@ -11,20 +11,20 @@ from typing import Final
 
 import attrs
 
-from dwd.adapters import certificates
-from dwd.adapters.cluster_folder import ClusterFolder
-from dwd.adapters.data_folder import DataFolder
-from dwd.adapters.reach_file import ReachFile
-from dwd.adapters.snapshot_files import SnapshotFiles
+from dwd.host.data_dir import DataFolder
+from dwd.metastore.high_water_mark import ReachFile
+from dwd.metastore.snapshot_files import SnapshotFiles
 from dwd.model.errors import CorruptStore
 from dwd.model.ids import LogIndex, Term
 from dwd.ports import WalEnd
 from dwd.raft.types import NOBODY, Manifest
+from dwd.security.pki import certificates
+from dwd.security.pki.cluster_dir import ClusterFolder
 from tests.power_cuts.recording import Recorder
-from tests.unit.adapters import replica_folder
-from tests.unit.adapters.mirrored import Rig
-from tests.unit.adapters.test_cluster_folder import ONE, SETTINGS, Clock, accepted
-from tests.unit.adapters.test_snapshot_files import MEMBERS, VOLUME, Source
+from tests.unit.metastore import replica_folder
+from tests.unit.metastore.mirrored import Rig
+from tests.unit.metastore.test_snapshot_files import MEMBERS, VOLUME, Source
+from tests.unit.security.pki.test_cluster_dir import ONE, SETTINGS, Clock, accepted
 
 Durable = Callable[[int], None]  # told of each step that is durable, from 1 on
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.namespace.commands import Link, MakeNode, RemoveDirectory, Rename, SetAttributes, SetXattr, Unlink
+from dwd.statemachine.schema.commands import Link, MakeNode, RemoveDirectory, Rename, SetAttributes, SetXattr, Unlink
 from dwd.wire.messages import Changed, Mutate, Mutation, Stored
 from tests.integration.mount_client import MountClient
 from tests.power_cuts.operations import Expected, Operation

@@ -9,13 +9,13 @@ from unittest.mock import patch
 import attrs
 import trio
 
-from dwd.config import ServeOptions
-from dwd.connecting import Node
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.node import open_node
+from dwd.daemon.wiring import Node
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.namespace import queries
-from dwd.namespace.state import State
-from dwd.node import open_node
-from dwd.wire.admin import Progress
+from dwd.statemachine.namespace import queries
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.protocol import Progress
 
 _START_S_MAX: Final = 200.0  # of one that waits for ever; a machine that is busy elsewhere takes its time
 _BLOCKED_S_MAX: Final = 250.0  # of one that does not even come back to its loop

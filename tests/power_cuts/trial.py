@@ -15,9 +15,9 @@ from typing import Final
 
 import attrs
 
-from dwd.config import ServeOptions
-from dwd.model.checks import InvariantViolated
+from dwd.daemon.config import ServeOptions
 from dwd.model.errors import DwError
+from dwd.model.invariants import InvariantViolated
 from tests.integration.daemon import PROJECT, Daemon
 from tests.power_cuts.acts import ACTS, Act
 from tests.power_cuts.cutting import Debt, survey, walk

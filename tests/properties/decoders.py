@@ -19,32 +19,35 @@ import msgspec
 import xxhash
 import zstandard
 
-from dwd import cli, config
-from dwd.adapters import certificates, credentials, snapshot_files, sqlite_file
+from dwd.cli import arguments, main
 from dwd.codec import (
     budget,
     frame,
+    high_water_mark,
     join_token,
     known_addresses,
     mirror_set,
     mutes,
     node_settings,
-    reach,
     shard_header,
     snapshot_seal,
     superblock,
     volume_identity,
     wal_frame,
 )
-from dwd.gateways import arguments
-from dwd.model import cluster, duration, errors, protection, schedule, shown, tiers, topology
+from dwd.daemon import config
+from dwd.metastore import snapshot_files, sqlite_file
+from dwd.model import cluster, duration, errors, escaping, protection, schedule, tiers, topology
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
-from dwd.namespace import acl, commands, outcomes
 from dwd.raft import configuration, record
-from dwd.wire import admin, brick_messages, messages, otlp, peer_messages, region_messages
-from dwd.wire.verbs import VERBS
+from dwd.security.pki import certificates, credentials
+from dwd.statemachine.namespace import acl
+from dwd.statemachine.schema import commands, outcomes
+from dwd.wire import brick_messages, messages, otlp, peer_messages, region_messages
+from dwd.wire.admin import protocol
+from dwd.wire.admin.registry import VERBS
 from dwfs import config as mount_config
 from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.decoders_files import files, looks, tables
@@ -107,14 +110,14 @@ def _command_line(raw: bytes) -> object:
     words = raw.replace(b"\0", b"").decode("utf-8", "surrogateescape").split("\n")
     try:
         with redirect_stdout(StringIO()):
-            parsed = cli.build_parser().parse_args(words)
+            parsed = main.build_parser().parse_args(words)
     except SystemExit:
         return None  # --help
     if parsed.verb not in VERBS:
         return parsed
     verb = VERBS[parsed.verb]
-    return admin.encode_call(
-        verb, arguments.request_of(verb, parsed, lambda _, typed: shown.shown_name(os.fsencode(typed)))
+    return protocol.encode_call(
+        verb, arguments.request_of(verb, parsed, lambda _, typed: escaping.shown_name(os.fsencode(typed)))
     )
 
 
@@ -180,7 +183,7 @@ def _sealed_values() -> list[Decoder]:
         (mirror_set, mirror_set.decode_mirror_set, "mirror_set_v*.bin"),
         (budget, budget.decode_budget, "budget_v*.bin"),
         (mutes, mutes.decode_mutes, "mutes_v*.bin"),
-        (reach, reach.decode_reach, "reach_v*.bin"),
+        (high_water_mark, high_water_mark.decode_reach, "reach_v*.bin"),
         (node_settings, node_settings.decode_settings, "node_settings_v*.bin"),
         (known_addresses, known_addresses.decode_addresses, "known_addresses_v*.bin"),
         (snapshot_files, snapshot_files.decode_manifest, "snapshot_manifest_v*.bin"),
@@ -241,9 +244,9 @@ def _messages() -> list[Decoder]:
         (brick_messages.decode_brick_request, bricks),
         (brick_messages.decode_traced_brick_request, (*bricks, *traced)),
         (brick_messages.decode_brick_reply, bricks),
-        (admin.decode_call, tuple(_encode([1, 1, name, {}]) for name in sorted(VERBS))),
+        (protocol.decode_call, tuple(_encode([1, 1, name, {}]) for name in sorted(VERBS))),
         (
-            admin.decode_answer,
+            protocol.decode_answer,
             (_encode([32, 1, 2, "files", "x"]), _encode([33, {"a": 1}]), _encode([34, "a", "b", "c", True])),
         ),
     ]
@@ -279,7 +282,7 @@ def _verbs() -> list[Decoder]:
     """What each verb takes and says: maps of its own fields."""
     found = []
     for name, verb in sorted(VERBS.items()):
-        for kind, decode in (("request", admin.decode_arguments), ("report", admin.decode_report)):
+        for kind, decode in (("request", protocol.decode_arguments), ("report", protocol.decode_report)):
             one, seeds = partial(_with_verb, decode, verb), (encoded(getattr(verb, kind)), _encode({}))
             found.append(Decoder(f"{kind} of {name}", one, (errors.BadRequest,), seeds, (_named(decode),), VALUES))
     return found
@@ -295,13 +298,13 @@ def _namespace() -> list[Decoder]:
         *tables(_golden("records_v*.txt")),
         Decoder(
             "command", commands.decode_command, NATURAL, _golden("commands_v*.txt"),
-            ("dwd.namespace.commands.decode_command",), VALUES,
+            ("dwd.statemachine.schema.commands.decode_command",), VALUES,
         ),
         Decoder(
             "outcome", outcomes.unpack_outcome, NATURAL, _golden("outcomes_v*.txt"),
-            ("dwd.namespace.outcomes.unpack_outcome",), VALUES,
+            ("dwd.statemachine.schema.outcomes.unpack_outcome",), VALUES,
         ),
-        Decoder("acl", acl.decode_acl, inner, (_ACL, _ACL[:4]), ("dwd.namespace.acl.decode_acl",)),
+        Decoder("acl", acl.decode_acl, inner, (_ACL, _ACL[:4]), ("dwd.statemachine.namespace.acl.decode_acl",)),
     ]  # fmt: skip
 
 
@@ -362,14 +365,14 @@ def _texts() -> list[Decoder]:
         ),
         Decoder(
             "command line", _command_line, (arguments.Usage, errors.BadRequest), _COMMANDS,
-            ("dwd.gateways.arguments.request_of",), WORDS, room=MIB,
+            ("dwd.cli.arguments.request_of",), WORDS, room=MIB,
         ),
         Decoder(
-            "shown name", _text(shown.read_name), (), (rb"a\x1b\\\u202e\U000e0001", b"plain"),
-            ("dwd.model.shown.read_name",), WORDS,
+            "shown name", _text(escaping.read_name), (), (rb"a\x1b\\\u202e\U000e0001", b"plain"),
+            ("dwd.model.escaping.read_name",), WORDS,
         ),
         Decoder(
-            "settings file", _config, bad, _SETTINGS, ("dwd.config.read_config", "dwd.config.with_config"), WORDS,
+            "settings file", _config, bad, _SETTINGS, ("dwd.daemon.config.read_config", "dwd.daemon.config.with_config"), WORDS,
             room=MIB + 256 * KIB,
         ),
     ]  # fmt: skip
@@ -379,9 +382,9 @@ def _others() -> list[Decoder]:
     header = frame.encode_header(7, 4, 3)
     frames = (header + b"bodypay", (frame.encode_header(1, 70_000 - 65_000, 66_000) + bytes(71_000)), header)
     unsealed = partial(sqlite_file.unseal, Path("db"), b"key")
-    pem_of = ("dwd.adapters.certificates.certified_pem", "dwd.adapters.certificates.certified")
-    trusted = ("dwd.adapters.credentials._trust",)
-    csr = ("dwd.adapters.certificates.key_of",)
+    pem_of = ("dwd.security.pki.certificates.certified_pem", "dwd.security.pki.certificates.certified")
+    trusted = ("dwd.security.pki.credentials._trust",)
+    csr = ("dwd.security.pki.certificates.key_of",)
     pem = (errors.NotTrusted, errors.CorruptIdentity)
     return [
         Decoder(
@@ -393,15 +396,15 @@ def _others() -> list[Decoder]:
             ("dwd.codec.frame.decode_header", "dwd.codec.frame.FrameReader.received"),
             FRAME, room=MIB + 256 * KIB,
         ),
-        Decoder("row of the store", unsealed, (errors.CorruptStore,), _ROW, ("dwd.adapters.sqlite_file.unseal",)),
+        Decoder("row of the store", unsealed, (errors.CorruptStore,), _ROW, ("dwd.metastore.sqlite_file.unseal",)),
         Decoder("certificate request", certificates.key_of, (errors.BadRequest,), (_REQUEST,), csr, ARMOURED, room=MIB),
         Decoder(
             "authority", certificates.taken_apart, (errors.CorruptIdentity,), (_WITH_KEY,),
-            ("dwd.adapters.certificates.taken_apart", "dwd.adapters.certificates.each_of"), ARMOURED, room=MIB,
+            ("dwd.security.pki.certificates.taken_apart", "dwd.security.pki.certificates.each_of"), ARMOURED, room=MIB,
         ),
         Decoder(
             "authority that is offered", _offered, (errors.BadRequest,), (_AUTHORITY.certificate, _CERTIFICATE),
-            ("dwd.adapters.certificates.check_authority",), ARMOURED, room=MIB,
+            ("dwd.security.pki.certificates.check_authority",), ARMOURED, room=MIB,
         ),
         Decoder(
             "authority that is trusted", credentials.joining_context, (errors.CorruptIdentity,),

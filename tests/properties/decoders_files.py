@@ -9,16 +9,18 @@ from typing import Final
 
 import msgspec
 
-from dwd.adapters import token_file
-from dwd.adapters.sqlite_file import SqliteFile
+from dwd.metastore.sqlite_file import SqliteFile
 from dwd.model import errors
 from dwd.model.ids import VolumeId
 from dwd.model.units import KIB, MIB
-from dwd.namespace import awaited_segments, merge_rows, outbox, records, witnessing
-from dwd.wire.mount_figures import MountFigures, OperationTimes
-from dwfs import foreground, slowness
-from dwfs.activity import activity_between, lines_of
-from dwfs.judging import Evidence, judge
+from dwd.security.pki import token_file
+from dwd.statemachine.geo import outbox, pinned_segments, witness_log
+from dwd.statemachine.schema import merge_rows, records
+from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwfs.cli import foreground
+from dwfs.diagnostics import reports
+from dwfs.diagnostics.activity import activity_between, lines_of
+from dwfs.diagnostics.root_cause import Evidence, judge
 from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.mangling import OUTER, Inside
 from tests.properties.seals import VALUES, WORDS
@@ -65,48 +67,53 @@ def files() -> list[Decoder]:
     return [
         Decoder(
             "state store", _in_file("namespace.db", _store), damaged, ((_GOLDEN / "store_v1.sqlite").read_bytes(),),
-            tuple(f"dwd.adapters.sqlite_file.{name}" for name in opened), _IN_TABLES, room=MIB,
+            tuple(f"dwd.metastore.sqlite_file.{name}" for name in opened), _IN_TABLES, room=MIB,
         ),
         Decoder(
             "token file", _in_file("token", token_file.read_token), (errors.BadConfig,), (b"0123456789abcdef" * 3,),
-            ("dwd.adapters.token_file.read_token",), WORDS,
+            ("dwd.security.pki.token_file.read_token",), WORDS,
         ),
         Decoder(
             "settings file of a mount", _in_file("dwd.toml", lambda path: foreground.log_format_in(path.parent)), (),
-            _SETTINGS, ("dwfs.foreground.log_format_in",), WORDS, room=MIB + 256 * KIB,
+            _SETTINGS, ("dwfs.cli.foreground.log_format_in",), WORDS, room=MIB + 256 * KIB,
         ),
     ]  # fmt: skip
 
 
 def _shown(raw: bytes) -> object:
     """What `dwfs why-slow` and `dwfs top` make of an answer, which may be of a stranger."""
-    look = slowness.decode_look(raw)
+    look = reports.decode_look(raw)
     verdict = judge(Evidence(look.clock - 60.0, look))
     before = msgspec.structs.replace(look, clock=look.clock - 1.0, operations=(), requesters=())
     return verdict, list(lines_of(activity_between(before, look)))
 
 
-_WAITED: Final = slowness.Stretch(98.1, 98.9, "Read")
-_LOOK: Final = slowness.Look(
+_WAITED: Final = reports.Stretch(98.1, 98.9, "Read")
+_LOOK: Final = reports.Look(
     clock=100.0, pid=5, data=b"/d", daemon=7, number=3,
-    slow=(slowness.Slow("readdir", 98.0, 99.0, 3, "ls", 7, b"x", "", (_WAITED, _WAITED), lasts=True),),
-    listings=(slowness.Listing(7, 100_000, 3, "ls", 99.5, 1.0, 0.5),),
-    late=(slowness.Stretch(97.0, 98.5),), starved=(slowness.Stretch(97.5, 98.0),), away=(_WAITED,),
-    operations=(OperationTimes("read", (1, 2, 3), 0.5, 0),), requesters=(slowness.Requester(3, "ls", 5, 1.0),),
+    slow=(reports.Slow("readdir", 98.0, 99.0, 3, "ls", 7, b"x", "", (_WAITED, _WAITED), lasts=True),),
+    listings=(reports.Listing(7, 100_000, 3, "ls", 99.5, 1.0, 0.5),),
+    late=(reports.Stretch(97.0, 98.5),), starved=(reports.Stretch(97.5, 98.0),), away=(_WAITED,),
+    operations=(OperationTimes("read", (1, 2, 3), 0.5, 0),), requesters=(reports.Requester(3, "ls", 5, 1.0),),
     figures=MountFigures(1, 2, 3), exclusive=False,
 )  # fmt: skip
 
 
 def looks() -> list[Decoder]:
     """What a mount is asked, and answers."""
-    asked = (encoded(slowness.Question),)
-    told = (encoded(slowness.Look), msgspec.msgpack.encode(_LOOK))
+    asked = (encoded(reports.Question),)
+    told = (encoded(reports.Look), msgspec.msgpack.encode(_LOOK))
     bad = (errors.BadRequest,)
     return [
         Decoder(
-            "question to a mount", slowness.decode_question, bad, asked, ("dwfs.slowness.decode_question",), VALUES
+            "question to a mount",
+            reports.decode_question,
+            bad,
+            asked,
+            ("dwfs.diagnostics.reports.decode_question",),
+            VALUES,
         ),
-        Decoder("look at a mount", _shown, bad, told, ("dwfs.slowness.decode_look",), VALUES),
+        Decoder("look at a mount", _shown, bad, told, ("dwfs.diagnostics.reports.decode_look",), VALUES),
     ]
 
 
@@ -117,7 +124,7 @@ def tables(seeds: tuple[bytes, ...]) -> list[Decoder]:
             f"records.{name}", one.decode, NATURAL, (*seeds, *_example(module, name)), (f"{module.__name__}.{name}",),
             VALUES,
         )
-        for module in (records, outbox, merge_rows, witnessing, awaited_segments)
+        for module in (records, outbox, merge_rows, witness_log, pinned_segments)
         for name, one in sorted(vars(module).items())
         if isinstance(one, records.Format)
     ]  # fmt: skip

@@ -6,17 +6,17 @@ import h11
 import trio
 from trio.testing import MemoryReceiveStream, MemorySendStream
 
-from dwd.adapters.otlp_http import read_status
-from dwd.gateways.dashboard import LOGIN_PATH, Dashboard
-from dwd.gateways.http import _Connection
-from dwd.gateways.metrics_page import metrics_page
-from dwd.gateways.observation import Observation
-from dwd.gateways.places import Places
+from dwd.gateways.web.dashboard import LOGIN_PATH, Dashboard
+from dwd.gateways.web.endpoints import Observation
+from dwd.gateways.web.http import _Connection
+from dwd.gateways.web.logins import Logins
+from dwd.gateways.web.metrics_page import metrics_page
 from dwd.model.units import MIB
-from dwd.services.watch.logins import Logins
+from dwd.monitoring.io.otlp_http import read_status
+from dwd.net.connection_slots import Places
 from tests.properties.decoder import Decoder
 from tests.properties.seals import WORDS
-from tests.unit.gateways.overviews import overview
+from tests.unit.gateways.web.overviews import overview
 
 _ACCEPTED: Final = (
     b"application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.5,*/*;q=0.1",
@@ -71,7 +71,7 @@ async def _collected(raw: bytes) -> int:
 
 def over_http() -> list[Decoder]:
     """All of them."""
-    page = ("dwd.gateways.http._Connection._page",)
+    page = ("dwd.gateways.web.http._Connection._page",)
     return [
         Decoder("http request", lambda raw: trio.run(_served, raw), (_Refused,), _REQUESTS, page, WORDS, room=MIB),
         Decoder("http accept", lambda raw: metrics_page([], raw.decode("latin-1")), (), _ACCEPTED, (), WORDS),

@@ -66,7 +66,7 @@ class Row:
 
 
 def table(rows: Sequence[Row]) -> Iterator[str]:
-    """For docs/TESTING.md: requests and reports of the verbs are a line each."""
+    """For docs/development/testing.md: requests and reports of the verbs are a line each."""
     groups: dict[str, list[Row]] = {}
     for row in rows:
         groups.setdefault(_group(row.decoder.name), []).append(row)

@@ -11,11 +11,11 @@ import attrs
 import trio
 
 from dwd.model.ids import InodeNumber, RequestNumber
-from dwd.namespace.commands import FileData
-from dwd.namespace.outcomes import Done
+from dwd.statemachine.schema.commands import FileData
+from dwd.statemachine.schema.outcomes import Done
 from dwd.wire import messages as wire
-from dwfs.calls import Call
-from dwfs.client import Early, NamespaceOperation
+from dwfs.client.calls import Call
+from dwfs.client.client import Early, NamespaceOperation
 from dwfs.engine.listener import Listener
 from tests.properties.shared_client import SharedClient
 from tests.unit.dwfs.engine.conftest import World

@@ -7,8 +7,8 @@ from tests.simulation.mutation import Edit, Mutation
 _FILES: Final = "dwfs/engine/files.py"
 _INODES: Final = "dwfs/engine/inodes.py"
 _NAMESPACE: Final = "dwfs/engine/namespace.py"
-_ATTRIBUTES: Final = "dwd/namespace/attributes.py"
-_TREE: Final = "dwd/namespace/tree.py"
+_ATTRIBUTES: Final = "dwd/statemachine/namespace/attributes.py"
+_TREE: Final = "dwd/statemachine/namespace/tree.py"
 _RULE: Final = "what POSIX says"
 _CACHE: Final = "what a cache owes"
 
@@ -30,7 +30,7 @@ ALL: Final = (
         "a directory that is not empty is replaced", _RULE, _TREE,
         "    if victim.is_directory and victim.size:\n        raise NamespaceRefusal(errno.ENOTEMPTY)\n", "",
     ),
-    _bug("bytes beyond a new end come back", _RULE, "dwd/namespace/files.py", "if size < inode.size:", "if size < 0:"),
+    _bug("bytes beyond a new end come back", _RULE, "dwd/statemachine/namespace/files.py", "if size < inode.size:", "if size < 0:"),
     _bug("setuid stays when somebody writes", _RULE, _FILES, "if inode.mode & _PRIVILEGES and", "if False and"),
     _bug("dirty bytes beyond a new end are sent", _CACHE, _FILES, "        self._dirty.truncate(number, size)\n", ""),
     Mutation(
@@ -86,11 +86,11 @@ ALL: Final = (
         "                self._names.drop(operation.parent, operation.name, change)\n", "",
     ),
     _bug(
-        "files get another time at the daemon than the mount has shown", _CACHE, "dwfs/engine/ahead.py",
+        "files get another time at the daemon than the mount has shown", _CACHE, "dwfs/engine/metadata_writeback.py",
         "self._client.tell(operation, time,", "self._client.tell(operation, 0,",
     ),
     _bug(
-        "an inode number is used twice", _CACHE, "dwfs/engine/ahead.py",
+        "an inode number is used twice", _CACHE, "dwfs/engine/metadata_writeback.py",
         "        self._next_number += done is not None\n", "",
     ),
     _bug(

@@ -10,7 +10,7 @@ from typing import Final
 import xxhash
 import zstandard
 
-from dwd.codec import packing, page
+from dwd.codec import compression, page
 from dwd.model.errors import BadRequest
 from dwd.model.units import MIB
 from tests.properties.mangling import OUTER, Inside, Mangling, other_values, other_words
@@ -96,7 +96,7 @@ WAL_RECORD: Final = Inside(lambda raw: raw[page.PAGE_BYTES : page.PAGE_BYTES + 4
 
 def _unpacked(raw: bytes) -> bytes:
     try:
-        return packing.unpack(raw, MIB)
+        return compression.unpack(raw, MIB)
     except BadRequest as error:
         raise ValueError from error
 

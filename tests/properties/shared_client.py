@@ -7,12 +7,12 @@ import trio
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
-from dwd.namespace.commands import Reap
-from dwd.namespace.queries import list_xattrs
+from dwd.statemachine.namespace.queries import list_xattrs
+from dwd.statemachine.schema.commands import Reap
 from dwd.wire import messages as wire
 from dwfs.cache.inodes import AHEAD, InodeCache
-from dwfs.calls import Call
-from dwfs.client import NamespaceOperation
+from dwfs.client.calls import Call
+from dwfs.client.client import NamespaceOperation
 from tests.unit.dwfs.engine.conftest import World
 from tests.unit.dwfs.engine.fake_client import FakeClient
 

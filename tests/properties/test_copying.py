@@ -13,16 +13,17 @@ from typing import Final
 import pytest
 from msgspec.structs import replace
 
-from dwd.model.checks import InvariantViolated
+from dwd.model.invariants import InvariantViolated
 from dwd.model.region import RealmMode, RegionId, RegionStanding
-from dwd.namespace import cuts, merge_rows, merging, outbox, realms, region_rows, taking_over
-from dwd.namespace.commands import FileData, Replicate, StoreData
-from dwd.namespace.outcomes import Done
-from dwd.namespace.region_commands import Acked, Confirm, CopyAnew, Cut, PutRealm, SettleChanges
-from dwd.namespace.reshaping import for_joiner
-from dwd.namespace.state import State
-from tests.unit.namespace.merging_histories import TOKEN, Choose, History, entries_of
-from tests.unit.namespace.merging_sites import DIRECTORY, Site, drive, make, quieten, sites, write
+from dwd.statemachine.geo import merge, outbox, primary_change, realms, stable_cut
+from dwd.statemachine.geo.reconfiguration import for_joiner
+from dwd.statemachine.schema import merge_rows, region_rows
+from dwd.statemachine.schema.commands import FileData, Replicate, StoreData
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.region_commands import Acked, Confirm, CopyAnew, Cut, PutRealm, SettleChanges
+from dwd.statemachine.schema.state import State
+from tests.unit.statemachine.geo.merging_histories import TOKEN, Choose, History, entries_of
+from tests.unit.statemachine.geo.merging_sites import DIRECTORY, Site, drive, make, quieten, sites, write
 
 _HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "25"))
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
@@ -72,11 +73,11 @@ class Copying(History):
 
     def _upset(self, site: Site, other: Site, kind: int) -> None:
         """One at a time, so that most may write."""
-        if kind == 2 and not any(merging.copied_from(one.state) for one in self.sites):
-            taking_over.copy_all(site.state, other.number)
+        if kind == 2 and not any(merge.copied_from(one.state) for one in self.sites):
+            primary_change.copy_all(site.state, other.number)
 
     def _write(self, site: Site) -> None:
-        if merging.copied_from(site.state) or site.is_torn(self.sites[0]):
+        if merge.copied_from(site.state) or site.is_torn(self.sites[0]):
             self._write_at_home(site)
             return
         files = sorted({one for _, _, one, _ in entries_of(site) if site.state.inode(one).is_regular})
@@ -115,16 +116,16 @@ class Copying(History):
         elif not site.fetch(other, self.now, 1 + min(steps, 999)) and outbox.last(other.state) <= site.cursor(other):
             foremost = max(one.acked for one in region_rows.regions(other.state))
             site.do(Replicate(other.number, site.cursor(other), (), foremost), self.now)
-        if not site.is_torn(other) and not merging.copied_from(site.state):
+        if not site.is_torn(other) and not merge.copied_from(site.state):
             other.do(Acked(site.number, site.cursor(other)), self.now)
-        if merging.owes_word(site.state):
+        if merge.owes_word(site.state):
             site.do(Confirm(), self.now)
 
     def _sync(self, site: Site, other: Site, steps: int) -> None:
-        was_copied = other.number in merging.copied_from(site.state)
+        was_copied = other.number in merge.copied_from(site.state)
         drive(site, other, self.now, None, steps)
         self.counts["tries that gave way"] += merge_rows.is_put_off(site.state, other.number)
-        if was_copied and other.number not in merging.copied_from(site.state):
+        if was_copied and other.number not in merge.copied_from(site.state):
             self.counts.update({"copies": 1, "without some changes": bool(other.kept())})
 
     def finish(self) -> None:
@@ -207,10 +208,10 @@ def _as_it_is(state: State, _: RegionId) -> tuple[State, Cut]:
 @pytest.mark.parametrize(
     ("where", "name", "bug", "first"),
     [
-        (cuts, "cut", _as_it_is, 0),  # rows with all that the home has
-        (cuts, "_conflicts", lambda _: (), 178),  # a cut between two that conflict
-        (cuts, "to_ask", lambda *_: (), 17),  # somebody drops what the new region lacks
-        (cuts, "is_enough", lambda _, op: op.cut.unsettled is not None, 165),  # what we had does not come again
+        (stable_cut, "cut", _as_it_is, 0),  # rows with all that the home has
+        (stable_cut, "_conflicts", lambda _: (), 178),  # a cut between two that conflict
+        (stable_cut, "to_ask", lambda *_: (), 17),  # somebody drops what the new region lacks
+        (stable_cut, "is_enough", lambda _, op: op.cut.unsettled is not None, 165),  # what we had does not come again
         (realms, "pledged_to", lambda _: [], 178),  # a change is made that has seen less than was said
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -235,6 +236,6 @@ def test_bugs_are_found(
 )
 def test_bugs_among_homes_are_found(monkeypatch: pytest.MonkeyPatch, name: str, first: int) -> None:
     """The same where three copy from each other."""
-    monkeypatch.setattr(cuts, name, lambda *_: False)
+    monkeypatch.setattr(stable_cut, name, lambda *_: False)
     with pytest.raises((AssertionError, InvariantViolated)):
         _histories(3, range(first, _FOUND_WITHIN), _AtOnce)

@@ -19,30 +19,30 @@ ROOT: Final = Path(__file__).parents[2]
 _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", "b64decode", "fromhex", "convert"}
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
-    "dwd.model.shown._meant": "a part of read_name",
+    "dwd.model.escaping._meant": "a part of read_name",
     "dwfs.mounts._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
-    "dwd.adapters.mounted_paths._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
+    "dwd.host.mountinfo._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
     "dwfs.mount_helper.parse": "argparse; what it hands on are the mount options",
-    "dwfs.cli._parser": "argparse; what it hands on are the mount options",
-    "dwd.services.upkeep.protecting.Protecting._parse": "parse_protection",
+    "dwfs.cli.main._parser": "argparse; what it hands on are the mount options",
+    "dwd.maintenance.protection.Protecting._parse": "parse_protection",
     "dwd.codec.join_token.encode_token": "bytes of our own encoder, into text",
-    "dwd.adapters.metrics_tls.MetricsTls._made": "a certificate that was made just now",
-    "dwd.adapters.background.BackgroundDaemon.failure": "what our own process says of its end",
-    "dwfs.embedded._failure": "what our own process says of its end",
-    "dwfs.background._wait": "what our own process says of its start",
-    "dwd.adapters.unix_listening.peer_of": "the kernel's",
-    "dwd.adapters.unix_socket.peer_process": "the kernel's",
+    "dwd.security.pki.metrics_tls.MetricsTls._made": "a certificate that was made just now",
+    "dwd.cli.daemonize.BackgroundDaemon.failure": "what our own process says of its end",
+    "dwfs.client.autostart._failure": "what our own process says of its end",
+    "dwfs.cli.background._wait": "what our own process says of its start",
+    "dwd.net.unix_listener.peer_of": "the kernel's",
+    "dwd.host.unix_socket.peer_process": "the kernel's",
     "dwfs.peers.peer_of": "the kernel's",
-    "dwfs.init_answer.with_our_wishes": "the kernel's: tests/unit/dwfs/test_init_answer.py",
-    "dwd.bundling._log_line": "a line that is no JSON is one of text: tests/integration/test_debug_bundle.py",
-    "dwd.services.regions.conflict_operations._compared": "a file of a user, which is text or is not shown",
-    "dwd.services.segments.segment_reading.SegmentReader._compute": "the erasure code, which has checksums before it",
-    "dwd.services.segments.segment_reading._Computation.from_memory": "the erasure code, which has checksums before it",
-    "dwd.services.upkeep.converting.Converter._run": "of another protection",
-    "dwd.services.watch.history.History.since": "columns of our own",
+    "dwfs.fuse.init_flags.with_our_wishes": "the kernel's: tests/unit/dwfs/fuse/test_init_flags.py",
+    "dwd.cli.support_bundle._log_line": "a line that is no JSON is one of text: tests/integration/test_debug_bundle.py",
+    "dwd.geo.conflicts.operations._compared": "a file of a user, which is text or is not shown",
+    "dwd.segments.reader.SegmentReader._compute": "the erasure code, which has checksums before it",
+    "dwd.segments.reader._Computation.from_memory": "the erasure code, which has checksums before it",
+    "dwd.maintenance.conversion.Converter._run": "of another protection",
+    "dwd.monitoring.history.History.since": "columns of our own",
 } | dict.fromkeys(
     (
-        f"dwd.cli._{verb}"
+        f"dwd.cli.main._{verb}"
         for verb in ("debug_bundle", "fsck", "init", "join", "metrics_certificate", "metrics_write", "top")
     ),
     "what request_of has made of the command line",

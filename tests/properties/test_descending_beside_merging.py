@@ -12,20 +12,21 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dwd.geo.core.resync_target import Differing, Merge, Step
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import RealmMode
-from dwd.namespace import keys, merkle, records, region_rows
-from dwd.namespace.commands import FileData, MakeNode, Reap, StoreData, Unlink
-from dwd.namespace.missing import has_missing
-from dwd.namespace.realms import next_realm, shown
-from dwd.namespace.region_commands import PutRealm
-from dwd.namespace.sync_messages import Wanted
-from dwd.namespace.sync_receiving import Differing, Merge, Step
-from tests.unit.namespace.merging_histories import Choose, History
-from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, drive, exchange, make, sites, write
-from tests.unit.namespace.sites import copy_of, descended
+from dwd.statemachine.geo import merkle
+from dwd.statemachine.geo.missing_data import has_missing
+from dwd.statemachine.geo.realms import next_realm, shown
+from dwd.statemachine.geo.resync_messages import Wanted
+from dwd.statemachine.schema import keys, records, region_rows
+from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, StoreData, Unlink
+from dwd.statemachine.schema.region_commands import PutRealm
+from tests.unit.statemachine.geo.merging_histories import Choose, History
+from tests.unit.statemachine.geo.merging_sites import DIRECTORY, FILE, Site, drive, exchange, make, sites, write
+from tests.unit.statemachine.geo.sites import copy_of, descended
 
 _HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "60"))
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))

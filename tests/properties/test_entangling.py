@@ -14,12 +14,14 @@ import msgspec
 import pytest
 
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.namespace import acl, entangling, keys, merge_rows
-from dwd.namespace.commands import MakeNode, Operation, RemoveXattr, Rename, SetAttributes, SetXattr, Unlink
-from dwd.namespace.store import Store
-from dwd.namespace.store_memory import MemoryStore
-from tests.unit.namespace.merging_histories import Choose, History, RoughHistory
-from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
+from dwd.statemachine.geo import commutativity
+from dwd.statemachine.namespace import acl
+from dwd.statemachine.schema import keys, merge_rows
+from dwd.statemachine.schema.commands import MakeNode, Operation, RemoveXattr, Rename, SetAttributes, SetXattr, Unlink
+from dwd.statemachine.schema.store import Store
+from dwd.statemachine.schema.store_memory import MemoryStore
+from tests.unit.statemachine.geo.merging_histories import Choose, History, RoughHistory
+from tests.unit.statemachine.geo.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
 
 HISTORIES = int(os.environ.get("DWFS_HISTORIES", "30")) // 3
 FILES = int(os.environ.get("DWFS_FILES", "160"))
@@ -89,7 +91,7 @@ def test_it_shows_what_taking_back_all_shows(kind: Callable[[Choose], History]) 
 )
 def test_bugs_are_found(monkeypatch: pytest.MonkeyPatch, name: str, bug: Callable[..., object]) -> None:
     """Each of these, put in by hand, breaks one of the first histories."""
-    monkeypatch.setattr(entangling, name, bug)
+    monkeypatch.setattr(commutativity, name, bug)
     with pytest.raises(AssertionError):
         _compare(Sparse, 10)
 

@@ -13,23 +13,26 @@ import attrs
 import pytest
 from msgspec.structs import replace
 
-from dwd.geo.counting import is_kept, majority
-from dwd.geo.leases import HELD_NS, LEASE_NS, Lease, Words, may_stand_by, why_not
+from dwd.geo.core.leases import HELD_NS, LEASE_NS, Lease, Words, may_stand_by, why_not
+from dwd.geo.core.quorum import is_kept, majority
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import ROOT_REALM, GeoLevel, RegionId
 from dwd.model.segment import Placed
 from dwd.model.units import NS_PER_S
-from dwd.namespace import covering, missing, outbox, region_rows, witnessing
-from dwd.namespace.commands import Replicate, Shipped, StoreData
-from dwd.namespace.outcomes import Done
-from dwd.namespace.passing import holds_up, names_bytes, passed
-from dwd.namespace.promising import ballot, is_given_up, is_known, latest
-from dwd.namespace.realms import shown
-from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import Acked, Ballot, CastVote, EndVoting, Promise, Uncover
-from tests.unit.namespace.sites import Site, enter, found, parcel, sync
-from tests.unit.services.regions.region_world import begin
+from dwd.statemachine.geo import missing_data as missing
+from dwd.statemachine.geo import outbox, witness_log
+from dwd.statemachine.geo.realms import shown
+from dwd.statemachine.geo.votes import ballot, is_given_up, is_known, latest
+from dwd.statemachine.geo.witness_quorum import holds_up, names_bytes, passed
+from dwd.statemachine.namespace import shadowed_extents
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.commands import Replicate, Shipped, StoreData
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.region_commands import Acked, Ballot, CastVote, EndVoting, Promise, Uncover
+from tests.unit.geo.region_world import begin
+from tests.unit.statemachine.geo.sites import Site, enter, found, parcel, sync
 
 HISTORIES = int(os.environ.get("DWFS_HISTORIES", "150"))
 STEPS = 400
@@ -204,7 +207,7 @@ class World:
         """What a new home does, when the one before does not answer."""
         site = one.site
         for number in sorted(one.missing):
-            for offset, extent in list(covering.covered(site.state, number, 0, FILE_BYTES_MAX)):
+            for offset, extent in list(shadowed_extents.covered(site.state, number, 0, FILE_BYTES_MAX)):
                 copy = site.segment(site.written[extent.segment][extent.at : extent.at + extent.length])
                 pieces = (Placed(number, offset, extent.length, 0),)
                 self.uncovered += site.do(Uncover(ROOT_REALM, site.state.index, copy, pieces)).value
@@ -224,7 +227,7 @@ class World:
             ):
                 continue
             entries = []
-            for entry in witnessing.handed_on(witness.site.state, kept, record.applied):
+            for entry in witness_log.handed_on(witness.site.state, kept, record.applied):
                 if names_bytes(entry.operation) and not passing:
                     break
                 self.passed += entry.passable

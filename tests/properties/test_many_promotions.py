@@ -7,10 +7,11 @@ from unittest.mock import patch
 
 import pytest
 
-from dwd.namespace import region_rows, taking_over
-from dwd.namespace.sessions import WITH_MIXTURES
+from dwd.statemachine.geo import primary_change
+from dwd.statemachine.namespace.sessions import WITH_MIXTURES
+from dwd.statemachine.schema import region_rows
 from tests.properties.test_regions_machine import Regions
-from tests.unit.namespace.volume import DIRECTORY, FILE
+from tests.unit.statemachine.volume import DIRECTORY, FILE
 
 _PROMOTIONS: Final = {
     "a home of a realm that is not known yet": (
@@ -101,13 +102,13 @@ def test_a_realm_stays_in_one_that_its_new_home_has_not_heard_of() -> None:
 @pytest.mark.parametrize("is_old", [False, True])
 def test_beside_an_older_node_nothing_is_noted(is_old: bool) -> None:
     """It would write other rows."""
-    with patch.object(taking_over, "all_apply_as", lambda _, labels: not is_old or labels != WITH_MIXTURES):
+    with patch.object(primary_change, "all_apply_as", lambda _, labels: not is_old or labels != WITH_MIXTURES):
         regions = _played("realm 0 1, promote 1 0, ship 0 1")
     assert any(one.passed for one in region_rows.regions(regions.sites[1].state)) != is_old
 
 
 def test_a_directory_that_two_winners_have_in_their_realms() -> None:
-    """Not mended (docs/TESTING.md): each has put it in the realm that it wins. All are alike, and a survey finds it."""
+    """Not mended (docs/development/testing.md): each has put it in the realm that it wins. All are alike, and a survey finds it."""
     regions = _played("mkdir 0 1")
     regions.sync(0, 1, 5, descends=False)
     _go_on(regions, "realm 0 1, sync 0 2, sync 2 1, force 1 1, sync 1 2, promote 2 0")

@@ -13,15 +13,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dwd.model.checks import InvariantViolated
 from dwd.model.ids import ROOT
+from dwd.model.invariants import InvariantViolated
 from dwd.model.protection import Protection
-from dwd.namespace import entangling, merging, resolving
-from dwd.namespace.commands import MakeNode, Operation, RemoveDirectory, Rename, SetPolicy, Unlink
-from dwd.namespace.outcomes import Done
-from dwd.namespace.queries import lookup
-from tests.unit.namespace.merging_histories import Choose, run, run_rough
-from tests.unit.namespace.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
+from dwd.statemachine.geo import commutativity, merge, resolution
+from dwd.statemachine.namespace.queries import lookup
+from dwd.statemachine.schema.commands import MakeNode, Operation, RemoveDirectory, Rename, SetPolicy, Unlink
+from dwd.statemachine.schema.outcomes import Done
+from tests.unit.statemachine.geo.merging_histories import Choose, run, run_rough
+from tests.unit.statemachine.geo.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
 
 HISTORIES = int(os.environ.get("DWFS_HISTORIES", "60"))
 IS_LONG = HISTORIES > 60
@@ -208,11 +208,11 @@ def _all_seen(*_: object) -> bool:
 @pytest.mark.parametrize(
     ("where", "name", "bug"),
     [
-        (merging, "_keep_ours", _nothing),  # what a region says for itself is lost
-        (entangling, "entangled", lambda *_: set()),  # what comes late goes behind all
-        (resolving.Turn, "_saw", _all_seen),  # nobody is ever taken by surprise
-        (resolving.Turn, "_has_news", _nothing),  # what is removed takes along what was written to it
-        (resolving.Turn, "_keep_beside", lambda *_: 0),  # what lost is not kept
+        (merge, "_keep_ours", _nothing),  # what a region says for itself is lost
+        (commutativity, "entangled", lambda *_: set()),  # what comes late goes behind all
+        (resolution.Turn, "_saw", _all_seen),  # nobody is ever taken by surprise
+        (resolution.Turn, "_has_news", _nothing),  # what is removed takes along what was written to it
+        (resolution.Turn, "_keep_beside", lambda *_: 0),  # what lost is not kept
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

@@ -21,10 +21,10 @@ from hypothesis.stateful import (
 )
 
 from dwd.model.ids import LogIndex
-from dwd.namespace import entangling, merging, outbox
-from dwd.namespace.region_commands import Confirm, SettleChanges
-from tests.unit.namespace.merging_histories import HOUR, RoughHistory, digests
-from tests.unit.namespace.merging_sites import Site, sync
+from dwd.statemachine.geo import commutativity, merge, outbox
+from dwd.statemachine.schema.region_commands import Confirm, SettleChanges
+from tests.unit.statemachine.geo.merging_histories import HOUR, RoughHistory, digests
+from tests.unit.statemachine.geo.merging_sites import Site, sync
 
 _REGION: Final = st.integers(0, 2)
 _OTHER: Final = st.integers(1, 2)  # how many places further
@@ -76,7 +76,7 @@ class Regions(RuleBasedStateMachine):
     @rule(at=_REGION)
     def tombstones_are_collected(self, at: int) -> None:
         site, now = self._site(at), self._world.now
-        if merging.owes_word(site.state):
+        if merge.owes_word(site.state):
             site.do(Confirm(), now)
         site.do(SettleChanges(), now)
         site.housekeep(now)
@@ -126,7 +126,7 @@ def test_regions_converge() -> None:
 
 def test_it_finds_changes_that_are_applied_as_they_come(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two regions differ then, which is seen before all have heard of all."""
-    monkeypatch.setattr(entangling, "entangled", lambda *_: set())
+    monkeypatch.setattr(commutativity, "entangled", lambda *_: set())
     monkeypatch.setattr(RoughHistory, "finish", lambda _: None)
     once = settings(_SETTINGS, max_examples=200, phases=[Phase.generate], report_multiple_bugs=False)
     with pytest.raises(AssertionError, match="differ"):

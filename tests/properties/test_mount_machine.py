@@ -24,7 +24,7 @@ from trio.testing import MockClock
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
-from dwd.namespace.commands import MakeNode, Rename, SetAttributes
+from dwd.statemachine.schema.commands import MakeNode, Rename, SetAttributes
 from dwfs.config import MountOptions
 from tests.properties.granting_client import GrantingClient, Turn
 from tests.properties.mount_model import Model, Node

@@ -17,9 +17,11 @@ from hypothesis.stateful import (
     rule,
 )
 
+from dwd.maintenance.core.conversion_plan import Position, begin, plan_conversion, plan_policy_walk
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
-from dwd.namespace.commands import (
+from dwd.statemachine.namespace.queries import list_directory, list_xattrs
+from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     Operation,
@@ -33,12 +35,10 @@ from dwd.namespace.commands import (
     SetXattr,
     Unlink,
 )
-from dwd.namespace.converting import Position, begin, plan_conversion, plan_policy_walk
-from dwd.namespace.outcomes import Done
-from dwd.namespace.queries import list_directory, list_xattrs
-from tests.unit.namespace.compaction import plan_inline
-from tests.unit.namespace.test_repacking import perform
-from tests.unit.namespace.volume import DIRECTORY, FILE, LINK, MIRROR, NONE, RS, Volume
+from dwd.statemachine.schema.outcomes import Done
+from tests.unit.maintenance.core.compaction import plan_inline
+from tests.unit.maintenance.core.test_compaction_plan import perform
+from tests.unit.statemachine.volume import DIRECTORY, FILE, LINK, MIRROR, NONE, RS, Volume
 
 OK = 0
 NAMES = st.one_of(st.sampled_from([b"a", b"b", b"c", b"\xff"]), st.binary(max_size=4))

@@ -10,10 +10,14 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from msgspec.structs import replace
 
+from dwd.geo.core import divergence, resync_source
+from dwd.geo.core.resync_target import catch_up
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import InodeNumber, LogIndex, SessionId
-from dwd.namespace import merkle, outbox, region_rows, strays, sync_sending, taking_over
-from dwd.namespace.commands import (
+from dwd.statemachine.geo import merkle, outbox, primary_change
+from dwd.statemachine.geo.realms import is_mixture, may_change, next_realm, shown
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.commands import (
     Command,
     FileData,
     Link,
@@ -30,12 +34,21 @@ from dwd.namespace.commands import (
     StoreData,
     Unlink,
 )
-from dwd.namespace.realms import is_mixture, may_change, next_realm, shown
-from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import PutRealm
-from dwd.namespace.sync_receiving import catch_up
-from tests.unit.namespace.sites import Site, cursor, descended, drive, enter, found, parcel, ship, sync, take_mixtures
-from tests.unit.namespace.volume import DIRECTORY, FILE, LINK
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.region_commands import PutRealm
+from tests.unit.statemachine.geo.sites import (
+    Site,
+    cursor,
+    descended,
+    drive,
+    enter,
+    found,
+    parcel,
+    ship,
+    sync,
+    take_mixtures,
+)
+from tests.unit.statemachine.volume import DIRECTORY, FILE, LINK
 
 NAMES = st.sampled_from([b"a", b"b", b"c"])
 SITES = st.integers(0, 2)
@@ -156,7 +169,7 @@ class Regions(RuleBasedStateMachine):
         sent = parcel(one, two, rows)
         before = {realm.id for realm in region_rows.realms(two.state).values() if realm.stray is None}
         torn = {region.id for region in region_rows.regions(two.state) if region.torn}
-        had, at = taking_over.seen(two.state), ship(one, two, rows)
+        had, at = primary_change.seen(two.state), ship(one, two, rows)
         # Who has nothing of any other region has no basis, when it hears of a home that is ahead of it.
         is_bare = not had and any(entry.index == at and isinstance(entry.operation, PutRealm) for entry in sent.entries)
         strayed = any(realm.stray is not None for realm in region_rows.realms(two.state).values())
@@ -196,7 +209,7 @@ class Regions(RuleBasedStateMachine):
         found = descended(one.state, two) if descends else None
         assert found is None or not found[1].doubts.rows
         meanwhile()
-        going = catch_up(two.state, one.region, sync_sending.begin(one.state), None, found[0] if found else None)
+        going = catch_up(two.state, one.region, resync_source.begin(one.state), None, found[0] if found else None)
         try:
             return drive(going, one, two, steps)
         except RegionRefused:
@@ -259,7 +272,7 @@ class Regions(RuleBasedStateMachine):
         then, now = home.moments[realm.id, realm.epoch][0][1], site.view(realm.id)
         other = {number for number in now if number not in then or now[number][3] != then[number][3]}
         files = {number for number in other if not site.inode(number).is_directory}
-        assert files <= strays.to_keep(site.state, realm)
+        assert files <= divergence.to_keep(site.state, realm)
 
     @invariant()
     def each_is_whole(self) -> None:

@@ -17,12 +17,13 @@ from msgspec.structs import replace
 from dwd.model.errors import NothingToDo, RegionRefused
 from dwd.model.ids import LogIndex
 from dwd.model.region import RealmMode
-from dwd.namespace import comparing, cuts, merging, realms, region_rows, reshaping
-from dwd.namespace.records import RealmRecord
-from dwd.namespace.region_commands import Confirm, PutRealm
+from dwd.statemachine.geo import comparison, merge, realms, reconfiguration, stable_cut
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.region_commands import Confirm, PutRealm
 from tests.properties import test_copying
-from tests.unit.namespace.merging_histories import Choose, entries_of
-from tests.unit.namespace.merging_sites import Site
+from tests.unit.statemachine.geo.merging_histories import Choose, entries_of
+from tests.unit.statemachine.geo.merging_sites import Site
 
 _HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "40"))
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
@@ -38,7 +39,7 @@ class _Wish:
     home: Site
     realm: RealmRecord
     said: PutRealm
-    agreement: reshaping.Agreement
+    agreement: reconfiguration.Agreement
 
     @property
     def now(self) -> RealmRecord:
@@ -99,11 +100,11 @@ class _Reshaping(test_copying.Copying):
             self._wish(site, realm, PutRealm(realms.next_realm(site.state), root, site.number, 1, mode))
 
     def _wish(self, home: Site, realm: RealmRecord, said: PutRealm) -> None:
-        if not reshaping.needs_agreement(realm, said):
+        if not reconfiguration.needs_agreement(realm, said):
             home.outcome(said, self.now)
             return
         home.do(replace(realms.shown(realm), closed=True), self.now)
-        self._wishes.append(_Wish(home, realm, said, reshaping.Agreement(realm.id, LogIndex(home.index))))
+        self._wishes.append(_Wish(home, realm, said, reconfiguration.Agreement(realm.id, LogIndex(home.index))))
 
     def _go_on(self) -> None:
         """Most hear of each other, or none; each home asks again, and may lose its patience."""
@@ -118,12 +119,12 @@ class _Reshaping(test_copying.Copying):
     def _is_agreed(self, wish: _Wish) -> bool:
         state = wish.home.state
         try:
-            comparing.moment(state, wish.home.number)
-            for one in cuts.others(state):
+            comparison.moment(state, wish.home.number)
+            for one in stable_cut.others(state):
                 other = wish.home.group[one.id]
-                if wish.agreement.awaits_words and cuts.says_word(other.state):
+                if wish.agreement.awaits_words and stable_cut.says_word(other.state):
                     other.do(Confirm(), self.now)
-                wish.agreement.hear(state, one, comparing.moment(other.state, one.id))
+                wish.agreement.hear(state, one, comparison.moment(other.state, one.id))
         except (NothingToDo, RegionRefused):
             return False
         return not wish.agreement.hindrance(state)
@@ -159,7 +160,7 @@ class _Reshaping(test_copying.Copying):
             assert site.tree() == first.tree(), f"region {site.number} shows another tree"
         for site in self.sites:
             site.check()
-            assert not merging.copied_from(site.state)
+            assert not merge.copied_from(site.state)
         if not self._promotes:
             super().check()
 
@@ -194,8 +195,8 @@ def test_all_come_to_the_same(*, promotes: bool) -> None:
 @pytest.mark.parametrize(
     ("where", "name", "bug", "first"),
     [
-        (reshaping, "needs_agreement", lambda *_: False, 0),  # as it was before ADR 37
-        (reshaping.Agreement, "hindrance", lambda *_: "", 0),  # it is closed, and nobody is waited for
+        (reconfiguration, "needs_agreement", lambda *_: False, 0),  # as it was before ADR 37
+        (reconfiguration.Agreement, "hindrance", lambda *_: "", 0),  # it is closed, and nobody is waited for
         (test_copying, "for_joiner", realms.shown, 404),  # a joiner does not know that a realm was active-active
     ],
     ids=lambda value: value if isinstance(value, str) else "",

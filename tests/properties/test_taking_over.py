@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 import pytest
 
 from tests.properties.test_regions_machine import Regions
-from tests.unit.namespace.volume import DIRECTORY, FILE
+from tests.unit.statemachine.volume import DIRECTORY, FILE
 
 Step: TypeAlias = tuple[str, tuple[object, ...]]  # a rule, and its arguments
 

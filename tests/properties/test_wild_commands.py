@@ -14,7 +14,7 @@ from dwd.model.errors import BadRequest, NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex
 from dwd.model.inode import Inode
 from dwd.model.region import RegionId
-from dwd.namespace.commands import (
+from dwd.statemachine.schema.commands import (
     MakeVolume,
     OpenEpoch,
     OpenSession,
@@ -25,10 +25,10 @@ from dwd.namespace.commands import (
     Transfer,
     Unlink,
 )
-from dwd.namespace.outcomes import Done, Refused
+from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.wire.peer_checks import check_peer_request
 from dwd.wire.peer_messages import Forward, Forwarded, FoundDamaged, LetGo, decode_peer_request, encode_peer
-from tests.unit.namespace.volume import Volume
+from tests.unit.statemachine.volume import Volume
 
 _COMMANDS: Final = 4000
 _NUMBERS: Final = [0, 1, 2, 3, 5, 7, 255, 1001, 1 << 20, 1 << 31, 1 << 40, 1 << 47, (1 << 63) - 1]

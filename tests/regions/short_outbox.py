@@ -7,7 +7,7 @@ from unittest.mock import patch
 ROWS: Final = 8
 
 if __name__ == "__main__":
-    from dwd.cli import main
+    from dwd.cli.main import main
 
-    with patch("dwd.namespace.outbox.OUTBOX_ROWS_MAX", ROWS):
+    with patch("dwd.statemachine.geo.outbox.OUTBOX_ROWS_MAX", ROWS):
         sys.exit(main())

@@ -9,11 +9,11 @@ from typing import Final
 
 import attrs
 
-from dwd.adapters.admin_client import AdminConnection
-from dwd.adapters.unix_socket import connect
-from dwd.wire.admin import SOCKET_NAME
-from dwd.wire.reports_regions import RegionListReport, RegionRow
-from dwd.wire.verbs_regions import REGION_LS, RegionListRequest
+from dwd.cli.admin_client import AdminConnection
+from dwd.host.unix_socket import connect
+from dwd.wire.admin.protocol import SOCKET_NAME
+from dwd.wire.admin.regions import REGION_LS, RegionListRequest
+from dwd.wire.admin.reports_regions import RegionListReport, RegionRow
 from tests.cluster.machines import Machine, free_port
 from tests.mount.volume import dwd, wait_until
 from tests.regions.wires import Wire

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dwd.adapters.sqlite_file import _seal, unseal
+from dwd.metastore.sqlite_file import _seal, unseal
 from dwd.model.ids import InodeNumber
-from dwd.namespace import keys, records
+from dwd.statemachine.schema import keys, records
 from tests.cluster.replicas import store_of
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same

@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 
 from dwd.model.ids import InodeNumber
-from dwd.namespace.commands import FileData
+from dwd.statemachine.schema.commands import FileData
 from dwd.wire.messages import Logged, Store, Stored
 from tests.cluster.machines import Cluster, Machine
 from tests.integration.mount_client import MountClient

@@ -8,6 +8,6 @@ PROTOCOL: Final = 99
 
 if __name__ == "__main__":
     with patch.multiple("dwd.wire.peer_messages", PEER_PROTOCOL_LEAST=PROTOCOL, PEER_PROTOCOL_MOST=PROTOCOL):
-        from dwd.cli import main
+        from dwd.cli.main import main
 
         sys.exit(main())

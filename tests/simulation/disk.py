@@ -1,6 +1,6 @@
 """The write-ahead log of a simulated disk, in real frames. What is not synced is at the mercy of a power cut.
 
-Rules are those of dwd/adapters/wal_file.py: space is zero before it is written, sectors are written whole or not at
+Rules are those of dwd/metastore/wal_file.py: space is zero before it is written, sectors are written whole or not at
 all, a sync is followed by a new page, a file has its name only after the file before it is durable, and after a failed
 sync nothing is tried again. The judge of what a power cut or rot left is the real one, dwd.codec.wal_frame.scan.
 """

@@ -5,7 +5,7 @@ from typing import Final
 
 from dwd.model.errors import CorruptWal
 from dwd.model.ids import NodeId
-from dwd.raft.napping import Nap
+from dwd.raft.idle_ticks import Nap
 from dwd.raft.node import Group, RaftNode
 from dwd.raft.quorum import Voters
 from dwd.raft.types import Message

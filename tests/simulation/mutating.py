@@ -129,6 +129,6 @@ def _python(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def row(mutation: Mutation, caught: Catch) -> str:
-    """A line of the table in docs/TESTING.md."""
+    """A line of the table in docs/development/testing.md."""
     by = caught.by.rpartition("/")[2] or "NOBODY"
     return f"| {mutation.name} | {mutation.source} | {by} | {caught.seeds or '—'} |"

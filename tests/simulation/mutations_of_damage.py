@@ -1,4 +1,4 @@
-"""Bugs of nodes that go on with a damaged log (dwd.raft.recovering), as in mutations.py."""
+"""Bugs of nodes that go on with a damaged log (dwd.raft.log_loss_recovery), as in mutations.py."""
 
 from typing import Final
 

@@ -5,9 +5,9 @@ from typing import Final
 
 import attrs
 
-from dwd.model.checks import InvariantViolated
 from dwd.model.ids import NodeId
-from dwd.raft import node, progress, recovering, replication
+from dwd.model.invariants import InvariantViolated
+from dwd.raft import log_loss_recovery, node, progress, replication
 from dwd.raft.node import Role
 from dwd.raft.quorum import Voters
 from dwd.raft.types import Message
@@ -235,11 +235,11 @@ def simulate(seed: int, *, tracing: bool = False) -> Report:
 def _set_bounds(append_bytes: int, write_bytes: int, in_flight: int, reserved: int) -> tuple[int, int, int, int]:
     """Set the core's bounds for one cluster: at the real ones a short life sees no log in several messages."""
     sizes = replication.APPEND_BYTES_MAX, node.WRITE_BYTES_MAX
-    before = (*sizes, progress.APPENDS_IN_FLIGHT_MAX, recovering.TERMS_RESERVED)
+    before = (*sizes, progress.APPENDS_IN_FLIGHT_MAX, log_loss_recovery.TERMS_RESERVED)
     vars(replication)["APPEND_BYTES_MAX"] = append_bytes
     vars(node)["WRITE_BYTES_MAX"] = write_bytes
     vars(progress)["APPENDS_IN_FLIGHT_MAX"] = in_flight
-    vars(recovering)["TERMS_RESERVED"] = reserved
+    vars(log_loss_recovery)["TERMS_RESERVED"] = reserved
     return before
 
 

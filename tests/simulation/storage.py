@@ -9,8 +9,8 @@ import msgspec
 from xxhash import xxh3_64_digest
 
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.raft.log_loss_recovery import recovering_state, term_bound, whole_around
 from dwd.raft.record import encode_record
-from dwd.raft.recovering import recovering_state, term_bound, whole_around
 from dwd.raft.types import Entry, HardState, Manifest
 from tests.simulation.checkers import DurableLog
 from tests.simulation.disk import WalOnDisk

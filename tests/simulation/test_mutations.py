@@ -24,7 +24,7 @@ def test_mutation_applies(mutation: Mutation) -> None:
 def test_mutation_is_caught(mutation: Mutation, tmp_path: Path) -> None:
     """The simulator, or else the core's own tests, fail with this bug."""
     caught = catch(mutation, tmp_path)
-    print(row(mutation, caught))  # noqa: T201 a line of the table in docs/TESTING.md
+    print(row(mutation, caught))  # noqa: T201 a line of the table in docs/development/testing.md
     assert caught.by
     if CAUGHT.get(mutation.name) != caught.place:
         print(f"for caught.txt: {mutation.name} | {caught.place}")  # noqa: T201 the next run is quicker with it

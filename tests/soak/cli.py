@@ -67,7 +67,7 @@ def _print(summary: Summary) -> None:
         elif isinstance(value, list):
             shown = "".join(f"\n    {line}" for line in value) or "none"
         sys.stdout.write(f"{name.replace('_', ' ')}: {shown}\n")
-    sys.stdout.write(f"for docs/TESTING.md: {_row(summary)}\n")
+    sys.stdout.write(f"for docs/development/testing.md: {_row(summary)}\n")
     sys.stdout.write("verdict: " + ("something was wrong\n" if summary.violations else "nothing was wrong\n"))
 
 

@@ -7,11 +7,11 @@ from typing import Final
 
 import attrs
 
-from dwd.codec.memory import GIVE_BACK_S
+from dwd.codec.buffer_pool import GIVE_BACK_S
 from dwd.model.errors import DwError
 from dwd.model.units import MIB
-from dwfs.asking import ask_mount, located
-from dwfs.slowness import Look
+from dwfs.cli.diagnostics_client import ask_mount, located
+from dwfs.diagnostics.reports import Look
 from tests.mount.volume import Volume, rss_bytes
 from tests.soak.leaks import Limit, Sample
 

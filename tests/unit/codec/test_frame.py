@@ -73,7 +73,7 @@ def test_byte_by_byte() -> None:
 
 
 def test_header_is_pinned() -> None:
-    """The header's bytes never change: docs/FORMATS.md has them."""
+    """The header's bytes never change: docs/internals/formats.md has them."""
     assert encode_header(0x0102030405060708, 0x11, 0x22) == header(
         body=0x11, payload=0x22, correlation=0x0102030405060708
     )

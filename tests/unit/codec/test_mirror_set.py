@@ -23,7 +23,7 @@ SEAL = SnapshotSeal(VolumeId(bytes(range(16))), LogIndex(1234), 12288, bytes(ran
 
 
 def test_files_have_not_changed() -> None:
-    """Version 1 is frozen, and is what docs/FORMATS.md says."""
+    """Version 1 is frozen, and is what docs/internals/formats.md says."""
     assert encode_mirror_set(SET) == (GOLDEN / "mirror_set_v1.bin").read_bytes()
     assert decode_mirror_set((GOLDEN / "mirror_set_v1.bin").read_bytes()) == SET
     assert encode_snapshot_seal(SEAL) == (GOLDEN / "snapshot_seal_v1.bin").read_bytes()

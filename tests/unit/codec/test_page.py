@@ -5,8 +5,8 @@ import pytest
 import xxhash
 
 from dwd.codec.page import BODY_BYTES, PAGE_BYTES, seal, unseal
-from dwd.model.checks import InvariantViolated
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew
+from dwd.model.invariants import InvariantViolated
 
 MAGIC = b"DWTEST\0\0"
 

@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 
 from dwd.codec.blocks import block_count
 from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_header, encode_shard_header
-from dwd.model.checks import InvariantViolated
 from dwd.model.errors import CorruptShard, FormatTooNew
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
+from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "shard_header_v1.bin"
-# Offsets in the page, as docs/FORMATS.md has them
+# Offsets in the page, as docs/internals/formats.md has them
 INDEX, K, M, LENGTH, SHARD_LENGTH, BLOCK, TRANSFORM, TABLE = 40, 41, 42, 44, 52, 56, 92, 2040
 FOUR_TWO = Protection(4, 2)
 
@@ -41,7 +41,7 @@ def changed(page: bytes, at: int, value: bytes) -> bytes:
 
 
 def test_page_has_not_changed() -> None:
-    """Version 1 is frozen: what is on disks must be read for ever, and by whoever reads docs/FORMATS.md."""
+    """Version 1 is frozen: what is on disks must be read for ever, and by whoever reads docs/internals/formats.md."""
     golden = GOLDEN.read_bytes()
     assert encode_shard_header(header()) == golden
     assert decode_shard_header(golden) == header()

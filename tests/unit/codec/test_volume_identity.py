@@ -36,7 +36,7 @@ def sealed(body: bytes, version: int = 1, magic: bytes = b"dwfs-vol") -> bytes:
 
 
 def test_file_has_not_changed() -> None:
-    """Version 1 is frozen, and is what docs/FORMATS.md says."""
+    """Version 1 is frozen, and is what docs/internals/formats.md says."""
     golden = GOLDEN.read_bytes()
     assert golden == sealed(BODY)
     assert encode_identity(IDENTITY) == golden

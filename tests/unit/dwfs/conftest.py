@@ -2,8 +2,8 @@
 
 import pytest
 
-from dwfs import errno_map
-from dwfs.watch import REQUESTS
+from dwfs.client.fd_poller import REQUESTS
+from dwfs.fuse import errno_map
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from dwfs import cli, mount_helper
+from dwfs import mount_helper
+from dwfs.cli import main
 
 AT = "/mnt/x"
 
@@ -87,7 +88,7 @@ def test_exit_status(status: int, expected: int, monkeypatch: pytest.MonkeyPatch
         calls.append(argv)
         return status
 
-    monkeypatch.setattr(cli, "main", fake_main)
+    monkeypatch.setattr(main, "main", fake_main)
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     assert mount_helper.main(["/srv/d", AT, "-o", "rw"]) == expected
     assert calls == [["mount", "--data", "/srv/d", "--", AT]]
@@ -95,7 +96,7 @@ def test_exit_status(status: int, expected: int, monkeypatch: pytest.MonkeyPatch
 
 def test_fake_mounts_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """`mount -f` checks the words and stops there."""
-    monkeypatch.setattr(cli, "main", lambda _: pytest.fail("mounted"))
+    monkeypatch.setattr(main, "main", lambda _: pytest.fail("mounted"))
     assert mount_helper.main(["dwfs", AT, "-f"]) == 0
 
 

@@ -5,8 +5,8 @@ from importlib import metadata
 import pytest
 
 from dwd.ec import isal
-from dwd.model.checks import InvariantViolated
 from dwd.model.errors import Fault
+from dwd.model.invariants import InvariantViolated
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dwd.ec.layout import ShardRange, shard_ranges
-from dwd.model.checks import InvariantViolated
 from dwd.model.ids import ShardIndex
+from dwd.model.invariants import InvariantViolated
 
 
 def test_small_read_touches_one_shard() -> None:

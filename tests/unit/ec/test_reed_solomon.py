@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from pyeclib.ec_iface import ECDriver
 
 from dwd.ec.reed_solomon import Codec
-from dwd.model.checks import InvariantViolated
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import ShardIndex
+from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX
 from dwd.model.protection import PROFILES, Protection, parse_protection
 from dwd.model.units import MIB

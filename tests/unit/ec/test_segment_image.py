@@ -10,8 +10,8 @@ from dwd.codec.shard_header import decode_shard_header
 from dwd.ec.layout import shard_ranges
 from dwd.ec.reed_solomon import Codec
 from dwd.ec.segment_image import build_shards
-from dwd.model.checks import InvariantViolated
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
+from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 

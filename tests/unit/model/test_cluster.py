@@ -2,15 +2,7 @@
 
 import pytest
 
-from dwd.model.cluster import (
-    Address,
-    Labels,
-    NodeStanding,
-    ReadLevel,
-    check_node_name,
-    parse_address,
-    parse_read_level,
-)
+from dwd.model.cluster import Address, Labels, NodeStanding, ReadLevel, check_node_name, parse_address, parse_read_level
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BRICKS_PER_NODE_MAX, NodeId, brick_range
 from dwd.wire.otlp import parse_endpoint

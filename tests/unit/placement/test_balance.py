@@ -10,8 +10,8 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.placement.balance import MovePlan, _fair_bytes, drain_shortfall, plan_balance, plan_drain, plan_spread
-from dwd.placement.holdings import holdings, shard_bytes
 from dwd.placement.rendezvous import Candidate
+from dwd.placement.usage import holdings, shard_bytes
 from tests.unit.placement.cluster import FOUR_TWO, bricks, most_in_a_domain, segment, shards_by_brick, stored, weighed
 
 BOUND = 1 << 20

@@ -1,15 +1,7 @@
 import pytest
 
 from dwd.model.ids import BrickId
-from dwd.placement.health import (
-    CALM_S,
-    ERRORS_WINDOW_S,
-    SLOW_HOLD_S,
-    SUSPECT_S_MAX,
-    BrickHealth,
-    Verdict,
-    peer_medians,
-)
+from dwd.placement.health import CALM_S, ERRORS_WINDOW_S, SLOW_HOLD_S, SUSPECT_S_MAX, BrickHealth, Verdict, peer_medians
 
 PEERS = 0.004  # seconds
 

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from dwd.model.ids import NO_BRICK, BrickId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.holdings import shard_bytes
 from dwd.placement.rendezvous import Candidate
 from dwd.placement.repair import Damaged, Reencoding, plan_repairs
+from dwd.placement.usage import shard_bytes
 from tests.unit.placement.cluster import FOUR_TWO, bricks, most_in_a_domain, segment, stored, weighed
 
 MIRROR = Protection(1, 1)

@@ -13,10 +13,10 @@ from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.placement.balance import plan_balance, plan_drain
-from dwd.placement.holdings import holdings
-from dwd.placement.losses import Fate, what_if
+from dwd.placement.loss_analysis import Fate, what_if
 from dwd.placement.rendezvous import Candidate, Chooser
 from dwd.placement.repair import Damaged, plan_repairs
+from dwd.placement.usage import holdings
 from tests.unit.placement.cluster import most_in_a_domain, segment, weighed
 
 NODES, IN_NODE = 1000, 20

@@ -6,16 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dwd.model.checks import InvariantViolated
 from dwd.model.errors import BadRequest, CorruptWal, NotSafe
 from dwd.model.ids import NodeId
-from dwd.raft.configuration import (
-    ChangeKind,
-    Configuration,
-    MemberChange,
-    decode_configuration,
-    encode_configuration,
-)
+from dwd.model.invariants import InvariantViolated
+from dwd.raft.configuration import ChangeKind, Configuration, MemberChange, decode_configuration, encode_configuration
 
 VOTER, LEARNER, WITNESS, REMOVE = ChangeKind
 THREE = Configuration((NodeId(1), NodeId(2), NodeId(3)))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dwd.model.checks import InvariantViolated
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import InvariantViolated
 from dwd.raft.elections import ELECTION_TICKS, Elections
 from dwd.raft.types import NOBODY, HardState, VoteRequest
 

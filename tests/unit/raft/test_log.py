@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dwd.model.checks import InvariantViolated
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import InvariantViolated
 from dwd.raft.configuration import Configuration, Placed
 from dwd.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
 from dwd.raft.membership import Membership

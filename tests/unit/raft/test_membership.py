@@ -2,9 +2,9 @@
 
 import pytest
 
-from dwd.model.checks import InvariantViolated
 from dwd.model.errors import NotLeader, Overloaded
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import InvariantViolated
 from dwd.raft.configuration import ChangeKind, Configuration, MemberChange, Placed, encode_configuration
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.membership import Membership

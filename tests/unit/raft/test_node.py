@@ -4,11 +4,11 @@ from typing import TypeVar
 
 import pytest
 
-from dwd.model.checks import InvariantViolated
 from dwd.model.errors import CorruptWal, NotLeader, Overloaded
 from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.invariants import InvariantViolated
 from dwd.raft.elections import ELECTION_TICKS
-from dwd.raft.leading import UNAPPLIED_BYTES_MAX
+from dwd.raft.leader import UNAPPLIED_BYTES_MAX
 from dwd.raft.node import WRITE_BYTES_MAX, Group, RaftNode, Role
 from dwd.raft.quorum import Voters
 from dwd.raft.record import Recovery, encode_record

@@ -2,7 +2,7 @@
 
 from dwd.model.ids import NodeId
 from dwd.raft.elections import ELECTION_TICKS
-from dwd.raft.leading import QUIET_TICKS
+from dwd.raft.leader import QUIET_TICKS
 from dwd.raft.node import Role
 from dwd.raft.types import Append, Heartbeat, Message
 from tests.unit.raft.cluster import Cluster

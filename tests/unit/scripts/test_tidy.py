@@ -58,7 +58,7 @@ def test_work_put_off(mark: str) -> None:
 @pytest.mark.parametrize("call", ['invariant(x, "R2")', 'checks.invariant(x, "R2", x)', 'invariant(x, name="R2")'])
 def test_invariant_without_a_row(call: str) -> None:
     """A name that the document lacks is a finding, one that it has is not."""
-    assert texts("dwd/x.py", call, frozenset({"R1"})) == ["invariant R2 has no row in docs/INVARIANTS.md"]
+    assert texts("dwd/x.py", call, frozenset({"R1"})) == ["invariant R2 has no row in docs/internals/invariants.md"]
     assert texts("dwd/x.py", call, frozenset({"R2"})) == []
 
 
@@ -94,4 +94,4 @@ def test_a_whole_project(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> 
     assert (tidy.main([str(tmp_path)]), capsys.readouterr().out) == (0, "")
     (tmp_path / "dwd" / "b.py").write_text('\ninvariant(True, "R9")\n')
     assert tidy.main([str(tmp_path)]) == 1
-    assert capsys.readouterr().out == "dwd/b.py:2: invariant R9 has no row in docs/INVARIANTS.md\n"
+    assert capsys.readouterr().out == "dwd/b.py:2: invariant R9 has no row in docs/internals/invariants.md\n"

@@ -5,12 +5,12 @@ from typing import Final
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.region import RealmId, RegionId, RegionStanding
-from dwd.namespace.commands import FileData, Shipped, Unlink
-from dwd.namespace.comparing import Look, Moment
-from dwd.namespace.merkle import Leaf
-from dwd.namespace.outcomes import Refused
-from dwd.namespace.region_commands import Ballot, PutRealm, PutRegion
-from dwd.namespace.sync_messages import Begun, FileCopy, Listing, Portion, Wanted
+from dwd.statemachine.geo.comparison import Look, Moment
+from dwd.statemachine.geo.merkle import Leaf
+from dwd.statemachine.geo.resync_messages import Begun, FileCopy, Listing, Portion, Wanted
+from dwd.statemachine.schema.commands import FileData, Shipped, Unlink
+from dwd.statemachine.schema.outcomes import Refused
+from dwd.statemachine.schema.region_commands import Ballot, PutRealm, PutRegion
 from dwd.wire import region_messages as wire
 from dwd.wire.peer_messages import PeerReply, PeerRequest
 

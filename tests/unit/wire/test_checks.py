@@ -13,9 +13,10 @@ from dwd.model.ids import ROOT, InodeNumber, LogIndex, RequestNumber, SegmentId,
 from dwd.model.limits import FILE_BYTES_MAX, FRAME_BODY_BYTES_MAX, INLINE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.namespace import queries
-from dwd.namespace.apply import apply
-from dwd.namespace.commands import (
+from dwd.raft.replication import APPEND_BYTES_MAX
+from dwd.statemachine.apply import apply
+from dwd.statemachine.namespace import queries
+from dwd.statemachine.schema.commands import (
     Command,
     FileData,
     Link,
@@ -31,12 +32,11 @@ from dwd.namespace.commands import (
     decode_command,
     encode_command,
 )
-from dwd.namespace.whiteouts import LeaveWhiteout
-from dwd.raft.replication import APPEND_BYTES_MAX
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request, check_store
-from dwd.wire.mount_figures import MountFigures, OperationTimes
-from tests.unit.namespace.volume import Volume
+from dwd.wire.mount_counters import MountFigures, OperationTimes
+from tests.unit.statemachine.volume import Volume
 
 SESSION = SessionId(b"s" * 16)
 ONE = RequestNumber(1)

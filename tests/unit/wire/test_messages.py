@@ -16,13 +16,13 @@ from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, 
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.trace import Span
-from dwd.namespace.commands import FileData, MakeNode, Rename
-from dwd.namespace.lease_commands import ReturnLeases, TakeLease
-from dwd.namespace.outcomes import Done
-from dwd.namespace.queries import Listed
-from dwd.namespace.whiteouts import LeaveWhiteout
+from dwd.statemachine.namespace.queries import Listed
+from dwd.statemachine.schema.commands import FileData, MakeNode, Rename
+from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
-from dwd.wire.mount_figures import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountFigures, OperationTimes
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 INODE: Final = Inode(
@@ -127,7 +127,7 @@ def test_round_trips() -> None:
 
 
 def test_bytes_have_not_changed() -> None:
-    """A mount and a daemon of different builds understand each other: docs/FORMATS.md has the tags."""
+    """A mount and a daemon of different builds understand each other: docs/internals/formats.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
     assert said == (GOLDEN / "mount_messages_v1.15.txt").read_text().splitlines()

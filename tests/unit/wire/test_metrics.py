@@ -2,11 +2,11 @@
 
 import pytest
 
-from dwd.model.checks import InvariantViolated
+from dwd.model.invariants import InvariantViolated
 from dwd.wire.metric import SECONDS_BOUNDS, Kind, Label, counter, gauge
 from dwd.wire.metrics import METRICS
 from dwd.wire.metrics_mount import OPERATIONS
-from dwfs.operations import Operations
+from dwfs.fuse.operations import Operations
 
 
 @pytest.mark.parametrize("name", ["dwfs_reads", "reads_total", "dwfs_Reads_total", "dwfs_reads-ms_total"])

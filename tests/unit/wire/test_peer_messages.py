@@ -25,8 +25,8 @@ from dwd.model.ids import (
 from dwd.model.protection import Protection
 from dwd.model.tiers import Availability, Choices, Tier
 from dwd.model.topology import Level
-from dwd.namespace.commands import Unlink
 from dwd.raft.types import Append, Entry, EntryKind, Grant, Heartbeat, HeartbeatReply, Message
+from dwd.statemachine.schema.commands import Unlink
 from dwd.wire import brick_messages as brick
 from dwd.wire import peer_messages as wire
 from tests.unit.wire.region_examples import REGION_REPLIES, REGION_REQUESTS
@@ -157,7 +157,7 @@ def test_a_request_is_no_reply() -> None:
 
 
 def test_bytes_have_not_changed() -> None:
-    """Daemons of different builds understand each other: docs/FORMATS.md has the tags."""
+    """Daemons of different builds understand each other: docs/internals/formats.md has the tags."""
     said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]

@@ -9,10 +9,10 @@ from dwd.model.errors import BadRequest
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.region import RegionId, RegionStanding
-from dwd.namespace.commands import FileData, Shipped, Unlink
-from dwd.namespace.outcomes import Done
-from dwd.namespace.region_commands import PutRegion
-from dwd.namespace.sync_messages import FileCopy, Portion
+from dwd.statemachine.geo.resync_messages import FileCopy, Portion
+from dwd.statemachine.schema.commands import FileData, Shipped, Unlink
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.region_commands import PutRegion
 from dwd.wire.peer_checks import check_region_reply, check_region_request
 from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import (

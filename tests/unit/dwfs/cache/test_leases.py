@@ -7,9 +7,9 @@ import attrs
 from dwd.model.ids import ROOT, InodeNumber, LeaseId, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import LEASE_TERM_S
-from dwd.namespace.commands import MakeNode, Unlink
+from dwd.statemachine.schema.commands import MakeNode, Unlink
+from dwfs.cache.lease_policy import BUSY_S, PAUSE_S_MAX, PAUSE_S_MIN, UNCHANGED_S, Wishes
 from dwfs.cache.leases import IDLE_S, WRITE_IDLE_S, Lease, Leases
-from dwfs.cache.wishes import BUSY_S, PAUSE_S_MAX, PAUSE_S_MIN, UNCHANGED_S, Wishes
 
 FILE = InodeNumber(2)
 MAKE = MakeNode(ROOT, b"a", InodeNumber(0), 0o100644, 0, 0)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.namespace.keys import name_hash
+from dwd.statemachine.schema.keys import name_hash
 from dwfs.cache.name_filters import BYTES_MAX, MISSES_LEAST, MISSES_LEAST_OF_SMALL, NameFilters
 from dwfs.cache.names import FREE, NameCache
 

@@ -2,7 +2,7 @@
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.namespace.queries import Listed
+from dwd.statemachine.namespace.queries import Listed
 from dwd.wire.messages import Entries
 from dwfs.cache.pages import DirectoryPage
 

@@ -7,13 +7,7 @@ from hypothesis import strategies as st
 
 from dwd.model.limits import READ_BYTES_MAX
 from dwd.model.units import GIB, KIB, MIB
-from dwfs.cache.readahead import (
-    PIECE_BYTES,
-    STREAM_BYTES_LEAST,
-    WINDOW_BYTES_MAX,
-    Pattern,
-    Span,
-)
+from dwfs.cache.readahead import PIECE_BYTES, STREAM_BYTES_LEAST, WINDOW_BYTES_MAX, Pattern, Span
 
 _LENGTHS = st.sampled_from([4 * KIB, 100 * KIB, MIB])
 

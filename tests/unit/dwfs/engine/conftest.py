@@ -9,24 +9,24 @@ import trio
 
 from dwd.model.ids import ROOT, Epoch, InodeNumber, VolumeId
 from dwd.model.inode import Inode
-from dwd.namespace.commands import MakeNode
+from dwd.statemachine.schema.commands import MakeNode
 from dwd.wire.messages import PROTOCOL_VERSION, Welcome
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import Dirty
 from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
+from dwfs.client.timeout_policy import Silence
+from dwfs.client.waits import Patience
 from dwfs.config import MountOptions
 from dwfs.engine.assembly import assemble
-from dwfs.engine.feeding import Feeder
 from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
+from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.listener import Listener
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
-from dwfs.handles import Handles
-from dwfs.patience import Patience
-from dwfs.silence import Silence
+from dwfs.engine.page_cache_fill import Feeder
 from tests.unit.dwfs.engine.fake_client import GIB, FakeClient
 
 TIMEOUT_S = 5.0

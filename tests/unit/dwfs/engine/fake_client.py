@@ -16,14 +16,14 @@ from msgspec.structs import replace
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
-from dwd.namespace.commands import FileData, MakeNode, OpenSession, Reap, StoreData, TakeNumbers
-from dwd.namespace.outcomes import Done, Refused
-from dwd.namespace.queries import list_directory, list_hashes
-from dwd.namespace.whiteouts import LeaveWhiteout
+from dwd.statemachine.namespace.queries import list_directory, list_hashes
+from dwd.statemachine.schema.commands import FileData, MakeNode, OpenSession, Reap, StoreData, TakeNumbers
+from dwd.statemachine.schema.outcomes import Done, Refused
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
-from dwfs.calls import Call
-from dwfs.client import Client, Early, NamespaceOperation
-from tests.unit.namespace.volume import Volume
+from dwfs.client.calls import Call
+from dwfs.client.client import Client, Early, NamespaceOperation
+from tests.unit.statemachine.volume import Volume
 
 GIB = 1 << 30
 _PAGE_ENTRIES = 2

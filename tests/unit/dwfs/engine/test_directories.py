@@ -4,9 +4,9 @@ from msgspec.structs import replace
 
 from dwd.model.ids import ROOT, InodeNumber, LeaseId
 from dwd.model.inode import Inode
-from dwd.namespace.commands import SetAttributes
-from dwd.namespace.queries import list_directory
-from dwfs.cache.foresight import LISTED_MAX
+from dwd.statemachine.namespace.queries import list_directory
+from dwd.statemachine.schema.commands import SetAttributes
+from dwfs.cache.speculative_apply import LISTED_MAX
 from tests.unit.dwfs.engine.conftest import World
 
 

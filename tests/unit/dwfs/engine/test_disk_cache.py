@@ -12,7 +12,7 @@ import trio
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.units import GIB, MIB
-from dwd.namespace.commands import FileData, StoreData
+from dwd.statemachine.schema.commands import FileData, StoreData
 from dwfs.cache.disk_index import DiskIndex
 from dwfs.engine import disk_cache
 from dwfs.engine.disk_cache import WAITING_BYTES_MAX, DiskCache

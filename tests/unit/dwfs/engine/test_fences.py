@@ -10,14 +10,14 @@ from trio.testing import MockClock
 from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT, InodeNumber, LeaseId
 from dwd.model.limits import LEASE_TERM_S
-from dwd.namespace.commands import MakeNode, SetAttributes
-from dwd.namespace.lease_commands import ReturnLeases, TakeLease
-from dwd.namespace.outcomes import Done
+from dwd.statemachine.schema.commands import MakeNode, SetAttributes
+from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Barrier, LeasesRecalled
+from dwfs.cache.lease_policy import BUSY_S
 from dwfs.cache.leases import Lease
-from dwfs.cache.wishes import BUSY_S
-from dwfs.calls import Call
-from dwfs.client import NamespaceOperation
+from dwfs.client.calls import Call
+from dwfs.client.client import NamespaceOperation
 from tests.unit.dwfs.engine.conftest import World
 
 _LOST = LeaseId(7)

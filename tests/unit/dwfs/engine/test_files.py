@@ -14,11 +14,11 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LeaseId
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.units import NS_PER_S
-from dwd.namespace.commands import SetAttributes, SetXattr
-from dwd.namespace.outcomes import Done
-from dwd.namespace.queries import list_xattrs
+from dwd.statemachine.namespace.queries import list_xattrs
+from dwd.statemachine.schema.commands import SetAttributes, SetXattr
+from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Barrier, GetInode, GetXattr, Read
-from dwfs.client import NamespaceOperation
+from dwfs.client.client import NamespaceOperation
 from dwfs.config import MountOptions
 from tests.unit.dwfs.engine.conftest import World
 

@@ -13,8 +13,8 @@ from dwd.model.ids import ROOT
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
 from dwd.wire.messages import Barrier, VolumeSpace
-from dwfs.answers import DaemonFault
 from dwfs.cache.dirty import BYTES_MAX
+from dwfs.client.replies import DaemonFault
 from dwfs.engine.flusher import FLUSH_AGE_S
 from tests.unit.dwfs.engine.conftest import TIMEOUT_S, World
 

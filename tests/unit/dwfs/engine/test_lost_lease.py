@@ -9,10 +9,10 @@ from trio.testing import MockClock
 
 from dwd.model.ids import ROOT, InodeNumber, LeaseId
 from dwd.model.limits import LEASE_TERM_S
-from dwd.namespace.commands import FileData, SetAttributes
+from dwd.statemachine.schema.commands import FileData, SetAttributes
 from dwd.wire.messages import Stored
 from dwfs.cache.leases import Lease
-from dwfs.client import Early
+from dwfs.client.client import Early
 from tests.unit.dwfs.engine.conftest import World
 from tests.unit.dwfs.engine.test_directories import listed
 

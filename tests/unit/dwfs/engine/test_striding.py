@@ -11,10 +11,10 @@ from trio.testing import MockClock
 from dwd.model.errors import Unreachable
 from dwd.model.inode import Inode
 from dwd.model.units import KIB, MIB
-from dwd.namespace.commands import SetAttributes
+from dwd.statemachine.schema.commands import SetAttributes
 from dwd.wire.messages import Bytes, Read, Recall
 from dwfs.cache.strides import STEPS_LEAST
-from dwfs.calls import Call
+from dwfs.client.calls import Call
 from tests.unit.dwfs.engine.conftest import World
 
 _STEP = 512 * KIB

@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT
-from dwd.namespace.commands import Reap, Unlink
+from dwd.statemachine.schema.commands import Reap, Unlink
 from tests.unit.dwfs.engine.conftest import World
 
 

@@ -1,0 +1,1 @@
+"""The set of bricks and their health."""

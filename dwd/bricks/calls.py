@@ -1,0 +1,328 @@
+"""Brick I/O in worker threads that can be abandoned, so that a hung disk blocks only its own thread.
+
+Every outcome is reported to `Bricks`. An abandoned write removes its own file when it finishes. Until then nothing else
+is written to that brick, so the cleanup cannot remove another write's file.
+"""
+
+import errno
+import threading
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+from enum import Enum, auto
+from time import perf_counter
+from typing import Final, TypeAlias, TypeVar
+
+import trio
+
+from dwd.bricks.bricks import Bricks
+from dwd.codec.buffer_pool import Buffer
+from dwd.consensus.leader_term import still_holds
+from dwd.ec.layout import ShardRange
+from dwd.ec.segment_image import ShardImage
+from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, ShardMissing
+from dwd.model.ids import BrickId, SegmentId, ShardIndex
+from dwd.model.trace import Stretch
+from dwd.ports import Brick
+from dwd.runtime.delays import DELAYS
+from dwd.runtime.pausable_timeout import allowing
+
+_T = TypeVar("_T")
+ShardPlace: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
+
+_ABANDON_S_MAX: Final = 5.0  # timeout for removing unreferenced shards; leftovers are swept soon
+_ANSWER_S_MAX: Final = 60.0  # per shard; without it a hung disk would block scrub, healing or GC forever
+_CALLS_MAX: Final = 32  # concurrent awaited calls; further calls queue. Four 4+2 segments already need 24.
+_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # for abandonable threads; none is started on a late brick
+
+
+UNREADABLE: Final = (CorruptShard, BrickFault, FormatTooNew)  # errors that reading a shard may raise
+
+
+class _Fate(Enum):
+    WAITING = auto()  # for a worker thread
+    RUNNING = auto()
+    ENDED = auto()
+    GIVEN_UP = auto()
+
+
+class ShardWrite:
+    """A write of one shard to one brick. The worker thread and the caller agree on its state under a lock.
+
+    Only the leader replaces existing shards (see `dwd.consensus.leader_term`), and it removes nothing once its term
+    has ended. An existing shard that verifies is also kept: another task has already repaired it, and because segments
+    are write-once its content is identical. Removing it first would open a window in which a power failure loses an
+    intact shard.
+    """
+
+    def __init__(self, brick: Brick, segment: SegmentId, index: ShardIndex, *, replaces: bool = False) -> None:
+        self.brick = brick
+        self.segment = segment
+        self.index = index
+        self._replaces = replaces  # remove the existing shard first, unless it is intact
+        self._made = False
+        self.failure: DwError | None = None
+        self._began: float | None = None
+        self._ended: float | None = None
+        self._fate = _Fate.WAITING
+        self._lock = threading.Lock()
+
+    @property
+    def place(self) -> ShardPlace:
+        """The brick, segment and index that this write targets."""
+        return self.brick, self.segment, self.index
+
+    @property
+    def stored(self) -> bool:
+        """Whether the shard is durable on its brick."""
+        return self._fate is _Fate.ENDED and self.failure is None
+
+    @property
+    def undoable(self) -> bool:
+        """Whether this write created the shard and made it durable."""
+        return self.stored and self._made
+
+    @property
+    def seconds(self) -> float | None:
+        """The time the brick took, or has taken so far; None if the write has not started."""
+        if self._began is None:
+            return None
+        return (perf_counter() if self._ended is None else self._ended) - self._began
+
+    def perform(self, image: ShardImage, when_late: Callable[[], None]) -> None:
+        """Write the shard in the worker thread. If it was abandoned, remove the file and call `when_late`."""
+        with self._lock:
+            if not self._may_touch():
+                self._fate = _Fate.GIVEN_UP
+            if self._fate is _Fate.GIVEN_UP:
+                return  # abandoned before it started
+            self._fate = _Fate.RUNNING
+        self._began = perf_counter()
+        try:
+            if not (self._replaces and self._is_sound()):
+                with _asked("write shard", self.brick.id):
+                    self.brick.write_shard(self.segment, self.index, image)
+                self._made = True
+        except DwError as failure:
+            self.failure = failure
+        self._ended = perf_counter()
+        with self._lock:
+            late = self._fate is _Fate.GIVEN_UP
+            self._fate = _Fate.ENDED
+        if late:
+            if self._made and self._may_touch():
+                with suppress(BrickFault):
+                    self.brick.remove_shard(self.segment, self.index)
+                self.failure = BrickFault(f"brick {self.brick.id} took too long to write a shard")
+            when_late()
+
+    def _is_sound(self) -> bool:
+        """Return whether the existing shard is intact, and remove it if it is not. Raises BrickFault."""
+        try:
+            self.brick.verify_shard(self.segment, self.index)
+        except ShardMissing:
+            return False
+        except UNREADABLE:
+            self.brick.remove_shard(self.segment, self.index)
+            return False
+        return True
+
+    def _may_touch(self) -> bool:
+        """Return whether the existing shard may be removed."""
+        return not self._replaces or still_holds()
+
+    def give_up(self) -> bool:
+        """Abandon the write and return whether its thread is still running."""
+        with self._lock:
+            running = self._fate is _Fate.RUNNING
+            if self._fate is not _Fate.ENDED:
+                self._fate = _Fate.GIVEN_UP
+        return running
+
+
+class ShardRead:
+    """A read of one shard range from one brick."""
+
+    def __init__(self, brick: Brick, segment: SegmentId, part: ShardRange) -> None:
+        self.brick = brick
+        self.segment = segment
+        self.part = part
+        self.found: Buffer | None = None
+        self.failure: CorruptShard | BrickFault | FormatTooNew | None = None
+        self.given_up = False  # the caller no longer waits for the thread, which must set `answered`
+        self.answered = trio.Event()
+
+    @property
+    def ended(self) -> bool:
+        """Whether the read has returned data or failed."""
+        return self.found is not None or self.failure is not None
+
+    def perform(self, token: trio.lowlevel.TrioToken) -> None:
+        """Read the range. Runs in the worker thread."""
+        part = self.part
+        try:
+            self.found = _read_waiting(self.brick, self.segment, part.index, part.offset, part.length)
+        except UNREADABLE as failure:
+            self.failure = failure
+        if self.given_up:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(self.answered.set)
+
+
+class BrickCalls:
+    """The single entry point for shard reads and writes."""
+
+    def __init__(self, bricks: Bricks) -> None:
+        self._bricks = bricks
+        self._calls = trio.CapacityLimiter(_CALLS_MAX)
+        self.left_behind: Counter[BrickId] = Counter()  # unreferenced shards that may remain, per brick
+
+    async def call(self, brick: Brick, function: Callable[[], _T], *, timed: bool = False) -> _T:
+        """Run a brick operation in a worker thread. Cancellation abandons the thread.
+
+        Set `timed` for reads, whose duration is recorded as the brick's latency. Exceptions from `function` propagate.
+
+        Raises:
+            BrickFault: the call timed out.
+        """
+        async with self._calls:
+            began = trio.current_time()
+            failure: DwError | None = None
+            try:
+                return await _answer_of(brick, function)
+            except DwError as raised:
+                failure = raised
+                raise
+            finally:
+                self._bricks.report(brick.id, trio.current_time() - began if timed else None, failure)
+
+    async def remove(self, brick: Brick, removal: Callable[[], _T]) -> _T:
+        """Run an operation that removes a shard. Raises BrickFault.
+
+        An abandoned removal counts as a late write, so that it cannot remove a shard placed there in the meantime.
+        """
+        ended, token = threading.Event(), trio.lowlevel.current_trio_token()
+
+        def perform() -> _T:
+            try:
+                return removal()
+            finally:
+                ended.set()
+                with suppress(trio.RunFinishedError):
+                    token.run_sync_soon(self._bricks.write_ended, brick.id, ended)
+
+        try:
+            return await self.call(brick, perform)
+        except BrickFault:
+            if not ended.is_set():
+                self._bricks.write_is_late(brick.id, ended)
+            raise
+
+    async def abandon(self, shards: Collection[ShardPlace], *, while_leading: bool = False) -> set[BrickId]:
+        """Remove unreferenced shards, even if cancelled, and return the bricks that failed or timed out.
+
+        With `while_leading`, nothing is removed once another node may be leader, because it could reference these
+        shards.
+        """
+        kept = Counter(brick.id for brick, _, _ in shards)
+
+        async def remove(brick: Brick, segment: SegmentId, index: ShardIndex) -> None:
+            def perform() -> None:
+                if not while_leading or still_holds():
+                    brick.remove_shard(segment, index)
+
+            with suppress(BrickFault):
+                await self.call(brick, perform)
+                kept[brick.id] -= 1
+
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + _ABANDON_S_MAX):
+            async with trio.open_nursery() as nursery:
+                for shard in shards:
+                    nursery.start_soon(remove, *shard)
+        self.left_behind += kept
+        return set(+kept)
+
+    async def compute(self, function: Callable[[], _T]) -> _T:
+        """Run a function that does no disk I/O in a worker thread."""
+        return await trio.to_thread.run_sync(function, limiter=self._calls)
+
+    async def read(self, brick: Brick, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> Buffer:
+        """Read and verify a range of a shard's body. Raises the same errors as `Brick.read`."""
+        return await self.call(brick, lambda: _read_waiting(brick, segment, index, offset, length), timed=True)
+
+    async def ask(self, asked: ShardRead, patience_s: float) -> float:
+        """Run a read and return the seconds waited. After `patience_s`, the result arrives later or never."""
+        async with self._calls:
+            began = trio.current_time()
+            with trio.move_on_after(patience_s):
+                await trio.to_thread.run_sync(
+                    asked.perform, trio.lowlevel.current_trio_token(), limiter=_UNBOUNDED, abandon_on_cancel=True
+                )
+            asked.given_up = True
+            seconds = trio.current_time() - began
+        self._bricks.report(asked.brick.id, seconds, asked.failure)
+        return seconds
+
+    async def perform(self, work: Callable[[], None], patience_s: float) -> None:
+        """Run `work`, which reports its own brick outcomes, in a thread that is abandoned after `patience_s`."""
+        async with self._calls:
+            with trio.move_on_after(patience_s):
+                await trio.to_thread.run_sync(work, limiter=_UNBOUNDED, abandon_on_cancel=True)
+
+    async def write(self, write: ShardWrite, image: ShardImage) -> None:
+        """Write a shard. The outcome is recorded in `write`, even if a deadline cancels this call."""
+        when_late = self.when_late(write)
+        async with self._calls:
+            try:
+                await trio.to_thread.run_sync(
+                    write.perform, image, when_late, limiter=_UNBOUNDED, abandon_on_cancel=True
+                )
+            finally:
+                self.end(write)
+
+    def when_late(self, write: ShardWrite) -> Callable[[], None]:
+        """Return the callback that the thread of an abandoned write calls when it finishes."""
+        token = trio.lowlevel.current_trio_token()
+        number = write.brick.id
+
+        def tell() -> None:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(self._bricks.write_ended, number, write)
+
+        return tell
+
+    def end(self, write: ShardWrite) -> None:
+        """Stop waiting for a write, whether it has finished, is still running or never started."""
+        if write.give_up():
+            self._bricks.write_is_late(write.brick.id, write)
+        if write.seconds is not None:
+            self._bricks.report(write.brick.id, write.seconds, write.failure)
+
+    def note(self, number: BrickId, seconds: float) -> None:
+        """Record how long a brick took to respond, or has blocked a thread so far."""
+        self._bricks.report(number, seconds, None)
+
+
+async def _answer_of(brick: Brick, function: Callable[[], _T]) -> _T:
+    failure: DwError = BrickFault(f"brick {brick.id} has not responded for {_ANSWER_S_MAX:.0f} s")
+    async with allowing(_ANSWER_S_MAX):
+        try:
+            return await trio.to_thread.run_sync(function, limiter=_UNBOUNDED, abandon_on_cancel=True)
+        except DwError as raised:  # raising here would wrap it in an exception group
+            failure = raised
+    raise failure
+
+
+@contextmanager
+def _asked(what: str, brick: BrickId) -> Iterator[None]:
+    """Record a brick operation in a worker thread as a delay and a trace span."""
+    with DELAYS.during("brick", str(brick)), Stretch(what, facts={"brick": brick}):
+        yield
+
+
+def _read_waiting(brick: Brick, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> Buffer:
+    with _asked("read shard", brick.id):
+        data = brick.read(segment, index, offset, length, wait=True)
+    if data is None:
+        raise BrickFault(f"brick {brick.id} returned no data: {errno.errorcode[errno.EIO]}")
+    return data

@@ -1,0 +1,67 @@
+"""Automatic ejection of bricks whose errors or latency show that they keep failing.
+
+A suspected brick is already read last and receives no new shards; ejecting it also moves its shards to other bricks. No
+more bricks are ejected than a segment can lose, because that many simultaneous failures suggest a shared cause such as
+a bad cable.
+"""
+
+import logging
+
+from msgspec.structs import replace
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.conditions import Condition
+from dwd.metadata.cas_retry import change_record, put
+from dwd.metadata.metadata import Metadata
+from dwd.model.ids import BrickId
+from dwd.model.protection import Protection
+from dwd.model.topology import Standing
+from dwd.placement.health import Verdict
+from dwd.statemachine.schema.commands import PutBrick
+from dwd.statemachine.schema.records import BrickRecord
+
+_log = logging.getLogger("dwd.bricks")
+
+
+class Ejector:
+    """A task that ejects failing bricks; it wakes whenever the brick set changes."""
+
+    def __init__(self, metadata: Metadata, bricks: Bricks, protection: Protection) -> None:
+        self._metadata = metadata
+        self._bricks = bricks
+        self._protection = protection
+
+    async def run(self) -> None:
+        """Eject failing bricks until cancelled."""
+        while True:
+            changed = self._bricks.changed
+            for record in list(self._bricks.records().values()):
+                if record.id in self._bricks.online():  # it may have been removed while another was ejected
+                    await self._judge(record)
+            await changed.wait()
+
+    async def _judge(self, record: BrickRecord) -> None:
+        health = self._bricks.verdict(record.id)
+        if record.standing is not Standing.ACTIVE or health is None or health.verdict is not Verdict.EJECTED:
+            return
+        if self._unusable() > self._protection.m:
+            return
+        _log.warning("ejecting brick %d: %s", record.id, health.evidence)
+        await change_record(self._metadata, lambda: self._ejection(record.id, health.evidence))
+        found = self._metadata.state.find_brick(record.id)
+        if found is not None and found.id in self._bricks.records():
+            self._bricks.update(found)
+
+    def _ejection(self, number: BrickId, evidence: str) -> PutBrick | None:
+        """Return the command that ejects the brick, or None if an operator has changed its state meanwhile."""
+        known = self._metadata.state.find_brick(number)
+        if known is None or known.standing is not Standing.ACTIVE:
+            return None
+        return put(replace(known, standing=Standing.EJECTED, note=evidence))
+
+    def _unusable(self) -> int:
+        """Return the number of offline, ejected or suspected bricks."""
+        return sum(
+            record.standing is Standing.EJECTED or self._bricks.condition(number).condition is not Condition.ONLINE
+            for number, record in self._bricks.records().items()
+        )

@@ -1,0 +1,35 @@
+"""The protection modes that the in-service bricks can hold, counting temporarily offline bricks.
+
+Nothing is written in a mode that these bricks cannot hold. A single failure domain can hold any mode, so data written
+there while the others were offline could otherwise not be spread out when they return.
+"""
+
+from collections.abc import Iterable
+from functools import cached_property
+
+from dwd.model.protection import Protection
+from dwd.model.topology import Level, level_to_spread_over, parse_domain
+from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.statemachine.schema.records import BrickRecord
+
+
+class InService:
+    """The in-service bricks, as a snapshot of the records at construction time."""
+
+    def __init__(self, wanted: Level, records: Iterable[BrickRecord]) -> None:
+        self._records = [record for record in records if record.standing.takes_new]
+        self.level = level_to_spread_over(wanted, (record.domain for record in self._records))  # with all online
+
+    def holds(self, protection: Protection) -> bool:
+        """Return whether a full-width segment can be placed so that it survives the loss of any one domain."""
+        return self._chooser.holds(protection)
+
+    def cap(self, wanted: Protection) -> Protection:
+        """Return `wanted`, reduced if necessary to a mode that the bricks can hold."""
+        return self._chooser.fitting(wanted) if self._chooser.domains > 1 else wanted
+
+    @cached_property
+    def _chooser(self) -> Chooser:
+        return Chooser(
+            Candidate(one.id, one.weight, parse_domain(one.domain).at(self.level, one.id)) for one in self._records
+        )

@@ -1,0 +1,1 @@
+"""Brick drivers: local directories and bricks of other nodes."""

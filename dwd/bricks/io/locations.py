@@ -1,0 +1,135 @@
+"""The locations of this node's bricks, as recorded in the data directory's identity and its mirrors.
+
+A directory is initialized as a brick before the identity refers to it, and each change is atomic. All methods block and
+must not be called concurrently.
+"""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from dwd.bricks.io.directory import create_brick
+from dwd.bricks.io.identity import check_unused
+from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
+from dwd.host.data_dir import DataFolder
+from dwd.host.mountinfo import is_on_mount
+from dwd.model.errors import BadConfig
+from dwd.model.ids import BrickId
+
+
+class BrickPlaces:
+    """The bricks listed in a data directory's identity."""
+
+    def __init__(
+        self,
+        folder: DataFolder,
+        identity: VolumeIdentity,
+        changed: Callable[[VolumeIdentity], None],
+        *,
+        witness: bool = False,
+    ) -> None:
+        """Manage the bricks in `identity`, calling `changed` after each new identity is stored."""
+        self._folder = folder
+        self._identity = identity
+        self._changed = changed
+        self._witness = witness
+
+    @property
+    def identity(self) -> VolumeIdentity:
+        """The current identity."""
+        return self._identity
+
+    def path(self, id_: BrickId) -> Path:
+        """Return a brick's directory. Raises BadConfig if this node has no such brick."""
+        return self._folder.brick(self._place(id_).path)
+
+    def check_addition(self, path: Path) -> None:
+        """Raise if add_place() would reject this directory. Changes nothing."""
+        self._check_free(path)
+        check_unused(path)
+
+    def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
+        """Create a brick in a missing or empty directory, with an ID that the volume has never used.
+
+        Raises:
+            BadConfig: the ID or the directory is in use, or the parent directory is missing.
+            VolumeMismatch: the directory already holds a brick or other files.
+            BrickFault, NoSpace: the directory cannot be written.
+        """
+        if any(place.id == id_ for place in self._identity.bricks):
+            raise BadConfig(f"brick {id_} already exists")
+        self._check_free(path)
+        return self._make(path, id_, self._identity.bricks)
+
+    def check_replacement(self, id_: BrickId, path: Path) -> None:
+        """Raise if replace_place() would reject these arguments. Changes nothing."""
+        self._check_free(path, unless=self._place(id_))
+        check_unused(path)
+
+    def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
+        """Recreate a brick, initially without shards, in a missing or empty directory.
+
+        Raises:
+            BadConfig: there is no such brick, the directory belongs to another brick, or its parent is missing.
+            VolumeMismatch: the directory already holds a brick or other files.
+            BrickFault, NoSpace: the directory cannot be written.
+        """
+        before = self._place(id_)
+        self._check_free(path, unless=before)
+        return self._make(path, id_, tuple(place for place in self._identity.bricks if place.id != id_))
+
+    def drop_place(self, id_: BrickId) -> None:
+        """Remove a brick from the identity, leaving its directory untouched. Raises BadConfig if unknown."""
+        self._place(id_)
+        self._put(tuple(place for place in self._identity.bricks if place.id != id_))
+
+    def _make(self, path: Path, id_: BrickId, others: tuple[BrickPlace, ...]) -> BrickPlace:
+        check_unused(path)
+        made = BrickPlace(id_, self._written(path))
+        create_brick(path, self._identity.volume, id_).close()
+        self._put((*others, made))
+        return made
+
+    def _put(self, places: tuple[BrickPlace, ...]) -> None:
+        places = tuple(sorted(places, key=lambda place: place.id))
+        identity = msgspec.structs.replace(self._identity, bricks=places)
+        self._folder.put_identity(identity)
+        self._identity = identity
+        self._changed(identity)
+
+    def _written(self, path: Path) -> str:
+        """Return the path to store: relative if inside the data directory, so that the latter can be moved."""
+        here = self._folder.path
+        return written_path(str(path.relative_to(here) if path.is_relative_to(here) else path))
+
+    def _place(self, id_: BrickId) -> BrickPlace:
+        for place in self._identity.bricks:
+            if place.id == id_:
+                return place
+        known = ", ".join(str(place.id) for place in self._identity.bricks)
+        raise BadConfig(f"there is no brick {id_}; this node's bricks are: {known}")
+
+    def _check_free(self, path: Path, unless: BrickPlace | None = None) -> None:
+        """Check that the path does not overlap another brick, the metadata or a dwfs mount."""
+        if self._witness:
+            raise BadConfig(f"this node is a witness and cannot have bricks; add {path} on another node")
+        if is_on_mount(os.fsencode(path)):
+            raise BadConfig(f"{path} is on a dwfs mount; specify a directory on a disk")
+        real, data = path.resolve(), self._folder.path.resolve()
+        if not (real.parent.is_dir() or real.is_relative_to(data)):  # otherwise an unmounted disk goes unnoticed
+            raise BadConfig(
+                f"{path}: the parent directory {path.parent} does not exist; mount its disk or create the directory"
+            )
+        for place in self._identity.bricks:
+            other = self._folder.brick(place.path).resolve()
+            if place != unless and other == real:
+                raise BadConfig(f"{path} is already brick {place.id}")
+            if other != real and (real.is_relative_to(other) or other.is_relative_to(real)):
+                raise BadConfig(f"{path} and brick {place.id} ({other}) are nested and would be lost together")
+        for ours in (self._folder.wal, self._folder.store.parent):
+            if real.is_relative_to(ours.resolve()):
+                raise BadConfig(f"{path} is inside the volume's metadata; specify another directory")
+        if data.is_relative_to(real):
+            raise BadConfig(f"{path} contains the data directory; specify another directory")

@@ -1,0 +1,124 @@
+"""A bounded cache of open shard files, each with its header already verified.
+
+The lock protects only the table and is never held during I/O. A descriptor is closed only after its last reader returns
+it, so no thread reads from a reused descriptor number. A shard that is dropped while a thread is opening it is not
+cached.
+"""
+
+import os
+import threading
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+import attrs
+
+from dwd.codec.shard_header import ShardHeader
+from dwd.model.ids import SegmentId, ShardIndex
+from dwd.model.invariants import invariant
+
+OPEN_SHARDS_MAX: Final = 128  # per brick, with LRU eviction; six bricks stay below 1024 open files
+
+ShardKey: TypeAlias = tuple[SegmentId, ShardIndex]
+
+
+@attrs.define(eq=False)
+class OpenShard:
+    """An open shard file and its decoded header."""
+
+    fd: int
+    header: ShardHeader
+    readers: int = 1  # initially the thread that opened it
+    kept: bool = False  # whether it is in the cache
+    waits: int = 0  # reads that had to wait for the disk
+    streamed: int = 0  # bytes read with direct I/O
+
+    @property
+    def unused(self) -> bool:
+        """Whether the file has no readers and is not cached. The thread that makes this true must close it."""
+        return not self.readers and not self.kept
+
+
+@attrs.frozen
+class OpenShardsStatistics:
+    """Cache counters since the brick was opened."""
+
+    open: int
+    hits: int
+    misses: int
+
+
+class OpenShards:
+    """One brick's cache of open shard files."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._kept: OrderedDict[ShardKey, OpenShard] = OrderedDict()
+        self._drops = 0
+        self._hits = 0
+        self._misses = 0
+
+    def borrow(self, key: ShardKey, opened: Callable[[], OpenShard | None]) -> OpenShard | None:
+        """Return a shard's cached file, or open it with `opened`, which may return None.
+
+        The caller must release the file with give_back().
+        """
+        with self._lock:
+            shard = self._kept.get(key)
+            if shard is not None:
+                self._kept.move_to_end(key)
+                shard.readers += 1
+                self._hits += 1
+                return shard
+            self._misses += 1
+            drops = self._drops
+        shard = opened()
+        if shard is not None:
+            with self._lock:
+                shed = self._keep(key, shard) if self._drops == drops and key not in self._kept else None
+            _close(shed)
+        return shard
+
+    def give_back(self, shard: OpenShard) -> None:
+        """Release a borrowed file."""
+        with self._lock:
+            shard.readers -= 1
+            invariant(shard.readers >= 0, "B1", "a shard file was released twice")
+            unused = shard if shard.unused else None
+        _close(unused)
+
+    def drop(self, key: ShardKey) -> None:
+        """Evict a shard, so that the next reader reopens its file."""
+        with self._lock:
+            self._drops += 1
+            shed = self._shed(key) if key in self._kept else None
+        _close(shed)
+
+    def close(self) -> None:
+        """Evict all shards."""
+        with self._lock:
+            self._drops += 1
+            shed = [self._shed(key) for key in list(self._kept)]
+        for shard in shed:
+            _close(shard)
+
+    def statistics(self) -> OpenShardsStatistics:
+        """Return a snapshot of the counters."""
+        with self._lock:
+            return OpenShardsStatistics(open=len(self._kept), hits=self._hits, misses=self._misses)
+
+    def _keep(self, key: ShardKey, shard: OpenShard) -> OpenShard | None:
+        shard.kept = True
+        self._kept[key] = shard
+        return self._shed(next(iter(self._kept))) if len(self._kept) > OPEN_SHARDS_MAX else None
+
+    def _shed(self, key: ShardKey) -> OpenShard | None:
+        """Evict a shard, and return it if the caller must close it after releasing the lock."""
+        shard = self._kept.pop(key)
+        shard.kept = False
+        return shard if shard.unused else None
+
+
+def _close(shard: OpenShard | None) -> None:
+    if shard is not None:
+        os.close(shard.fd)

@@ -1,0 +1,29 @@
+"""Topological distance from this node to bricks."""
+
+import functools
+from typing import Final
+
+import attrs
+
+from dwd.model.ids import NodeId
+from dwd.model.topology import Domain, parse_domain
+from dwd.statemachine.schema.records import BrickRecord
+
+_DISTANCES_CACHED_MAX: Final = 1024  # LRU cache size
+
+
+@attrs.frozen
+class Standpoint:
+    """A node and its location in the topology."""
+
+    node: NodeId
+    place: Domain
+
+    def distance(self, brick: BrickRecord) -> int:
+        """Return the distance to a brick as defined by `Domain.distance`; 0 for a local brick."""
+        return 0 if brick.node == self.node else max(1, _apart(brick.domain, self.place))
+
+
+@functools.lru_cache(_DISTANCES_CACHED_MAX)
+def _apart(domain: str, place: Domain) -> int:
+    return parse_domain(domain).distance(place)

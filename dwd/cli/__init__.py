@@ -1,0 +1,1 @@
+"""The `dwd` command: argument parsing, output and offline commands."""

@@ -1,0 +1,156 @@
+"""Command-line parsing: builds the parser from the admin command registry, and requests from its results.
+
+A request's fields define the command's arguments and their defaults (dwd.wire.admin.parameters). No command is special-cased
+here. A destructive command gets --yes, which skips the confirmation prompt. Invalid arguments raise Usage and never
+exit the process.
+"""
+
+import argparse
+from collections.abc import Callable, Mapping
+from typing import Final, NoReturn, TypeAlias
+
+import msgspec
+
+from dwd.model.errors import Refusal
+from dwd.wire.admin.command import AnyVerb, AuditClass, PathKind, Request
+from dwd.wire.admin.parameters import Parameter, parameters
+
+_FIELD: Final = "field_"  # prefix of request fields in the parsed arguments, so they cannot shadow common options
+
+
+class Usage(Refusal):
+    """The command line is invalid."""
+
+    code = "usage"
+
+
+class NotConfirmed(Refusal):
+    """The operation requires confirmation."""
+
+    code = "not-confirmed"
+
+
+class Parser(argparse.ArgumentParser):
+    """An argument parser that raises Usage instead of exiting and does not accept abbreviated options."""
+
+    def __init__(
+        self, prog: str | None = None, *, description: str | None = None, epilog: str | None = None, **_: object
+    ) -> None:
+        """Ignore the extra keyword arguments that Python 3.14 and later pass on to subparsers."""
+        super().__init__(
+            prog,
+            description=description,
+            epilog=epilog,
+            formatter_class=argparse.RawDescriptionHelpFormatter,
+            allow_abbrev=False,
+        )
+
+    def error(self, message: str) -> NoReturn:
+        """Reject the command line.
+
+        Raises:
+            Usage: always.
+        """
+        raise Usage(f"{message} ({' '.join(self.format_usage().split())})")
+
+
+Commands: TypeAlias = "argparse._SubParsersAction[Parser]"  # noqa: SLF001 - argparse has no public name for this type
+
+
+def add_verbs(commands: Commands, verbs: Mapping[str, AnyVerb]) -> None:
+    """Add a nested subparser for each admin command.
+
+    A command whose name is a prefix of another's, such as `health`, must come first in `verbs`.
+    """
+    parsers: dict[tuple[str, ...], Parser] = {}
+    groups: dict[tuple[str, ...], Commands] = {(): commands}
+    for verb in verbs.values():
+        *above, word = verb.words
+        for count in range(1, len(above) + 1):
+            group = tuple(above[:count])
+            if group not in groups:
+                parser = parsers.get(group) or groups[group[:-1]].add_parser(group[-1], help=_members(group, verbs))
+                groups[group] = parser.add_subparsers(metavar="COMMAND", required=group not in parsers)
+        parsers[verb.words] = _add_verb(groups[tuple(above)], word, verb, keeps=tuple(above) in parsers)
+
+
+def _members(group: tuple[str, ...], verbs: Mapping[str, AnyVerb]) -> str:
+    """Return the subcommands of a command group, as help text."""
+    depth = len(group)
+    following = (verb.words[depth] for verb in verbs.values() if verb.words[:depth] == group != verb.words)
+    return " | ".join(dict.fromkeys(following))
+
+
+def add_common(parser: Parser, *, keeps: bool = False) -> None:
+    """Add the options common to all commands. With `keeps`, values given to the parent command are retained."""
+    parser.add_argument(
+        "--data", metavar="DIR", help="the data directory", default=argparse.SUPPRESS if keeps else None
+    )
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="print the result as one JSON object on stdout",
+        default=argparse.SUPPRESS if keeps else False,
+    )
+
+
+def _add_verb(commands: Commands, word: str, verb: AnyVerb, *, keeps: bool = False) -> Parser:
+    parser = commands.add_parser(word, help=verb.summary, description=verb.summary)
+    parser.set_defaults(verb=verb.name)
+    add_common(parser, keeps=keeps)
+    if verb.audit is AuditClass.DESTRUCTIVE:
+        parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    for parameter in parameters(verb.request):
+        _add_parameter(parser, parameter)
+    return parser
+
+
+def _add_parameter(parser: Parser, parameter: Parameter) -> None:
+    """Add one argument. If it is omitted it stays unset, so that the request's own default applies."""
+    dest = _FIELD + parameter.name
+    choices = parameter.choices or None
+    if parameter.positional:
+        nargs = {(False, False): "?", (False, True): "*", (True, False): None, (True, True): "+"}
+        parser.add_argument(
+            dest,
+            metavar=parameter.name.upper(),
+            help=parameter.summary,
+            type=parameter.kind,
+            choices=choices if parameter.required else None,  # argparse would also validate the default
+            nargs=nargs[parameter.required, parameter.many],
+            default=argparse.SUPPRESS,
+        )
+    elif parameter.kind is bool:
+        parser.add_argument(
+            parameter.option, dest=dest, help=parameter.summary, action="store_true", default=argparse.SUPPRESS
+        )
+    else:
+        parser.add_argument(
+            parameter.option,
+            dest=dest,
+            metavar=None if choices else parameter.name.upper(),
+            help=parameter.summary,
+            type=parameter.kind,
+            choices=choices,
+            action="append" if parameter.many else "store",
+            required=parameter.required,
+            default=argparse.SUPPRESS,
+        )
+
+
+def request_of(
+    verb: AnyVerb, parsed: argparse.Namespace, complete: Callable[[PathKind, str], str] | None = None
+) -> Request:
+    """Build the request from parsed arguments. `complete` converts a typed path to the form the daemon expects.
+
+    Raises:
+        Usage: a value is out of range.
+    """
+    fields = {name.removeprefix(_FIELD): value for name, value in vars(parsed).items() if name.startswith(_FIELD)}
+    if complete is not None:
+        kinds = {one.name: one.path for one in parameters(verb.request) if one.path is not None and one.name in fields}
+        fields |= {name: complete(kind, fields[name]) for name, kind in kinds.items()}
+    try:
+        return msgspec.convert(fields, verb.request)
+    except (msgspec.ValidationError, UnicodeEncodeError) as error:  # a shell can pass bytes that are not UTF-8
+        raise Usage(f"{verb.name}: {error}") from error

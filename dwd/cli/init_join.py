@@ -1,0 +1,206 @@
+"""`dwd init` and `dwd join`: prepare a data directory for the first or an additional cluster node.
+
+Neither command starts the daemon; `dwd serve` does. Requests are validated before anything is created, and an
+interrupted command is completed by running it again. A directory that contains another volume is left untouched.
+"""
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from dwd.bricks.io.identity import check_unused
+from dwd.codec.join_token import JoinToken, decode_token
+from dwd.codec.node_settings import NodeSettings
+from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
+from dwd.daemon.config import ServeOptions, keep_choices
+from dwd.daemon.create_volume import plan_volume
+from dwd.host.data_dir import DataFolder, read_identity
+from dwd.host.wall_clock import SystemClock
+from dwd.metastore.discovery import find_volume
+from dwd.model.cluster import Address, Labels, check_node_name, parse_address
+from dwd.model.errors import BadConfig, NothingToDo, VolumeMismatch
+from dwd.model.escaping import shown_name
+from dwd.model.ids import BrickId, brick_range
+from dwd.model.tiers import Policy
+from dwd.net.free_port import own_host
+from dwd.net.join_client import ask_to_join
+from dwd.security.pki.certificates import SERVER_NAME
+from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.metrics_tls import READER_DAYS, write_reader
+from dwd.wire.admin.cluster import InitRequest, JoinCommand
+from dwd.wire.admin.metrics import MetricsCertificateReport
+from dwd.wire.admin.reports_cluster import InitReport, JoinReport
+from dwd.wire.peer_messages import JoinAccepted, JoinRequest
+
+_BRICKS: Final = 6  # default brick count of a node, the same as for a new volume
+
+
+def init(options: ServeOptions, request: InitRequest) -> InitReport:
+    """Initialize a volume on a node that listens for peers. The first `dwd serve` completes it.
+
+    Raises:
+        Refusal, Fault: initialization failed; existing data is unchanged.
+    """
+    settings = _settings(request, witness=False)
+    data = options.data
+    found = find_volume(data, options.brick_paths)
+    if found is not None and (found.identity.made or found.held is None):
+        raise VolumeMismatch(
+            f"data directory {data} already contains volume {found.identity.volume.hex()}; use an empty "
+            "directory, or run `dwd token create` to make that volume the first node of a cluster"
+        )
+    identity = _planned(options) if found is None else found.identity
+    with _owned(data) as folder:
+        keep_choices(options)
+        folder.put_identity(identity)
+        cluster = ClusterFolder(data)
+        if cluster.exists:
+            cluster.put_settings(settings)
+        else:
+            cluster.begin(identity.volume, identity.node, settings, SystemClock())
+    return InitReport(
+        data=_shown(data),
+        volume=identity.volume.hex(),
+        name=settings.name,
+        address=settings.address,
+        bricks=_shown_bricks(data, identity),
+        protection=identity.protection.name,
+    )
+
+
+def _planned(options: ServeOptions) -> VolumeIdentity:
+    policy: Policy = options.policy
+    tier = None if options.tier is None else policy.protection
+    return plan_volume(options.data, options.bricks, options.brick_paths, options.protection, tier)
+
+
+def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport:
+    """Request membership in a cluster. The first `dwd serve` creates the node's storage.
+
+    Raises:
+        BadToken, NameTaken, BadConfig, VolumeMismatch: the node cannot join, or cannot use this directory.
+        NothingToDo: the node is already a member of that cluster.
+        NotTrusted: the responding peer is not part of the cluster that issued the token.
+        Unreachable: none of the token's addresses responds.
+    """
+    token = decode_token(request.token)
+    if request.witness and bricks:
+        raise BadConfig("a witness has no bricks; omit either --brick or --witness")
+    settings = _settings(request, witness=request.witness)
+    cluster = ClusterFolder(data)
+    _check_held(data, read_identity(data) if data.is_dir() else None, token, joined=cluster.exists)
+    for path in bricks:
+        check_unused(path)
+    written = () if request.witness else _written(bricks)
+    with _owned(data) as folder:
+        accepted = _ask(cluster, token, settings)
+        keep_choices(_chosen(data, accepted))
+        identity = _joined(accepted, written)
+        folder.put_identity(identity)
+        cluster.adopt(accepted, settings)
+    return JoinReport(
+        data=_shown(data),
+        volume=identity.volume.hex(),
+        id=identity.node,
+        name=settings.name,
+        address=settings.address,
+        bricks=_shown_bricks(data, identity),
+    )
+
+
+def certify_reader(data: Path, folder: Path) -> MetricsCertificateReport:
+    """Write the client certificate that a metrics scraper must present to the cluster's nodes.
+
+    Raises:
+        BadConfig: the data directory is not a cluster node that can issue certificates.
+        CorruptIdentity, StoreFailed: a file cannot be read or written.
+    """
+    identity = read_identity(data) if data.is_dir() else None
+    if identity is None:
+        raise BadConfig(f"data directory {data} contains no volume; specify the data directory of a cluster node")
+    files = write_reader(data, identity.volume, SystemClock(), folder)
+    return MetricsCertificateReport(files=tuple(map(_shown, files)), server_name=SERVER_NAME, days=READER_DAYS)
+
+
+def _check_held(data: Path, held: VolumeIdentity | None, token: JoinToken, *, joined: bool) -> None:
+    """Check that a directory can start or resume joining the token's cluster."""
+    if held is None:
+        return
+    if held.volume != token.volume:
+        raise VolumeMismatch(
+            f"data directory {data} contains volume {held.volume.hex()}, but the token is for volume "
+            f"{token.volume.hex()}; use an empty directory (this one was not modified)"
+        )
+    if held.made or joined:
+        raise NothingToDo(
+            f"data directory {data} is already node {held.node} of this cluster; start it with `dwd serve`"
+        )
+
+
+def _ask(cluster: ClusterFolder, token: JoinToken, settings: NodeSettings) -> JoinAccepted:
+    place = (settings.name, settings.address, settings.region, settings.zone, settings.rack)
+    return ask_to_join(token, JoinRequest(token.secret, cluster.joining_request(), *place, settings.witness))
+
+
+def _chosen(data: Path, accepted: JoinAccepted) -> ServeOptions:
+    """Return the cluster's placement settings. Every node needs them, since each places its own writes."""
+    said = accepted.choices
+    options = ServeOptions(data, tier=said.tier, availability=said.availability, failure_domain=said.failure_domain)
+    return attrs.evolve(options, protection=accepted.protection.name) if options.unmet(accepted.protection) else options
+
+
+def _joined(accepted: JoinAccepted, written: Sequence[str]) -> VolumeIdentity:
+    """Return the identity of the newly joined node."""
+    places = tuple(
+        BrickPlace(BrickId(number), path) for number, path in zip(brick_range(accepted.node), written, strict=False)
+    )
+    return VolumeIdentity(accepted.volume, accepted.node, accepted.created, accepted.protection, places, made=False)
+
+
+def _written(bricks: Sequence[Path]) -> Sequence[str]:
+    written = [written_path(str(path)) for path in bricks] or [f"bricks/{number}" for number in range(_BRICKS)]
+    if len(set(written)) != len(written):
+        raise BadConfig("the same brick is listed more than once")
+    return written
+
+
+@contextmanager
+def _owned(data: Path) -> Iterator[DataFolder]:
+    folder = DataFolder.open(data)
+    try:
+        yield folder
+    finally:
+        folder.close()
+
+
+def _settings(request: InitRequest | JoinCommand, *, witness: bool) -> NodeSettings:
+    """Validate the request and return the node's settings."""
+    check_node_name(request.name)
+    Labels(request.region, request.zone, request.rack).domain(request.name)
+    listen = parse_address(request.listen)
+    place = (listen.text, _address(listen, request.address).text, request.region, request.zone, request.rack)
+    return NodeSettings(request.name, *place, witness=witness)
+
+
+def _address(listen: Address, said: str) -> Address:
+    """Return the address to advertise to peers for a listen address."""
+    address = parse_address(said) if said else listen
+    if not address.is_anywhere:
+        return address
+    if said:
+        raise BadConfig(
+            f"address {said!r} is a wildcard that other nodes cannot connect to; specify this machine's own address"
+        )
+    return attrs.evolve(listen, host=own_host())
+
+
+def _shown(path: Path) -> str:
+    return shown_name(os.fsencode(path))
+
+
+def _shown_bricks(data: Path, identity: VolumeIdentity) -> tuple[str, ...]:
+    return tuple(_shown(data / place.path) for place in identity.bricks)

@@ -1,0 +1,457 @@
+"""The `dwd` command line: `dwd serve`, plus the admin commands generated from the command registry.
+
+Every admin command has the form `dwd <command> [--data DIR] [--json]`. Reports go to stdout and errors to stderr; with
+--json, either is a single object on stdout. Exit codes are stable (docs/OPERATIONS.md). An exception that is neither a
+`Refusal` nor a `Fault` is a bug: it prints a traceback and exits with 70.
+"""
+
+import argparse
+import os
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import attrs
+import msgspec
+
+from dwd.cli.admin_client import AdminConnection, NotRunning, Process, open_admin
+from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
+from dwd.cli.daemonize import start_background
+from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
+from dwd.daemon.config import CONFIG_NAME, ServeOptions, default_data, with_config
+from dwd.host.cli_exit import BUG, FAULT, end_with_bug, failure_json, run_command, written
+from dwd.host.fast_import import loading
+from dwd.host.mountinfo import path_in_volume
+from dwd.host.version import program_version
+from dwd.model.errors import DwError, NotPermitted, Unreachable
+from dwd.model.escaping import read_name, shown_name
+from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
+from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, JoinCommand
+from dwd.wire.admin.command import AnyVerb, PathKind, Request
+from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
+from dwd.wire.admin.metrics import (
+    METRICS_CERTIFICATE,
+    METRICS_WRITE,
+    MetricsCertificateRequest,
+    MetricsWriteReport,
+    MetricsWriteRequest,
+)
+from dwd.wire.admin.overview import TOP, TopRequest
+from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, Progress, failed
+from dwd.wire.admin.regions import REGION_TOKEN
+from dwd.wire.admin.registry import CONFIG_CHECK, FSCK, STATUS, STOP, VERBS, VERSION, FsckRequest, StatusRequest
+from dwd.wire.admin.reports import ConfigReport, Report, StartReport, StatusReport, StopReport, VersionReport
+from dwd.wire.admin.reports_cluster import TokenReport
+from dwd.wire.admin.reports_overview import UiReport
+
+OK: Final = 0
+FINDINGS: Final = 1
+USAGE: Final = 2
+REFUSED: Final = 3
+NOT_RUNNING: Final = 5
+
+_EXIT_CODES: Final[Mapping[str, int]] = {
+    Usage.code: USAGE,
+    NotRunning.code: NOT_RUNNING,
+    Unreachable.code: NOT_RUNNING,
+    "bug": BUG,
+}
+_EPILOG: Final = """\
+exit codes:
+  0   success
+  1   completed, but problems were found (fsck, scrub)
+  2   usage error
+  3   request refused; nothing was changed
+  4   disk, file or daemon failure
+  5   the daemon is not running or not responding
+  70  internal error (a bug)
+With --json, every result is one JSON object on stdout. Errors are {"error": {"code", "message", "remedy", "fault"}}.
+Data directory: --data, otherwise $DWFS_DATA, otherwise ~/.local/share/dwfs.
+"""
+_SERVE: Final = "serve"  # not an admin command: it starts the daemon that handles them
+_STOP_S_MAX: Final = 60.0
+_START_S_MAX: Final = 120.0
+_START_POLL_S: Final = 0.05
+_ONCE_COLUMNS: Final = 120  # chart width for non-interactive output
+
+
+@attrs.frozen
+class Invocation:
+    """A parsed admin command with its data directory and progress callback."""
+
+    verb: AnyVerb
+    request: Request
+    data: Path
+    show: Callable[[Progress], None]
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run one command and return its exit code."""
+    if arguments is None:
+        arguments = sys.argv[1:]
+        sys.excepthook = end_with_bug
+    as_json = "--json" in arguments  # also applies to errors raised while parsing the arguments
+
+    def fail(error: DwError) -> int:
+        return _fail(failed(error), as_json=as_json)
+
+    return run_command("dwd", partial(_run, arguments, as_json=as_json), fail)
+
+
+def _run(arguments: Sequence[str], *, as_json: bool) -> int:
+    parsed = build_parser().parse_args(arguments)
+    data = Path(parsed.data) if parsed.data else default_data()
+    if parsed.verb == _SERVE:
+        return _serve(parsed, data, as_json=as_json)
+    verb = VERBS[parsed.verb]
+    perform = _PERFORMED_HERE.get(verb.name, _ask)
+    request = request_of(verb, parsed, partial(_complete, data))
+    if request.endangers and not parsed.yes:
+        refused = _ask_first(Invocation(verb, request, data, _silent), as_json=as_json)
+        if refused is not None:
+            return refused
+    if verb.name == TOP.name and not as_json:
+        return _top(Invocation(verb, request, data, _silent))
+    if as_json or not verb.streams:
+        return _show(perform(Invocation(verb, request, data, _silent)), as_json=as_json)
+    with progress_bar(console(stderr=True), verb.name) as show:
+        answer = perform(Invocation(verb, request, data, show))
+    return _show(answer, as_json=as_json)
+
+
+def _complete(data: Path, kind: PathKind, typed: str) -> str:
+    """Resolve a path argument to the form that the daemon expects. Raises Usage."""
+    raw = os.fsencode(typed)
+    if kind is PathKind.FOLDER:
+        return shown_name(os.path.abspath(raw))
+    with open_admin(data) as connection:
+        status = connection.call(STATUS, StatusRequest(), _silent)
+    labels = () if isinstance(status, Failed) else (mount.label for mount in status.mounts)
+    found = path_in_volume(raw, [read_name(label) for label in labels])
+    if found is None and not raw.startswith(b"/"):
+        raise Usage(
+            f"{shown_name(raw)} is not inside a mount of this volume; start with / to give a path from the volume root"
+        )
+    return shown_name(raw if found is None else found)
+
+
+def _ask_first(invocation: Invocation, *, as_json: bool) -> int | None:
+    """Show a dry run and ask for confirmation.
+
+    Return None to proceed, or an exit code if the dry run failed. Raises NotConfirmed.
+    """
+    command = f"dwd {invocation.verb.name}"
+    if as_json or not sys.stdin.isatty():
+        raise NotConfirmed(
+            f"{command} {invocation.request.risk}; cannot prompt for confirmation, so pass --yes to proceed"
+        )
+    would = _ask(attrs.evolve(invocation, request=msgspec.structs.replace(invocation.request, dry_run=True)))
+    if isinstance(would, Failed):
+        return _fail(would, as_json=False)
+    print_report(console(stderr=True), would)
+    if not confirm(console(stderr=True), f"{command}: type yes to continue"):
+        raise NotConfirmed(f"{command}: canceled; nothing was changed")
+    return None
+
+
+def _show(answer: Report | Failed, *, as_json: bool) -> int:
+    if isinstance(answer, Failed):
+        return _fail(answer, as_json=as_json)
+    with written():
+        if as_json:
+            print(report_json(answer))
+        elif isinstance(answer, TokenReport | UiReport):  # print only the value, for use in scripts
+            print(answer.token if isinstance(answer, TokenReport) else answer.address)
+        else:
+            print_report(console(), answer)
+    return OK if answer.clean else FINDINGS
+
+
+def _fail(failure: Failed, *, as_json: bool) -> int:
+    if as_json:
+        with written():
+            print(failure_json(failure))
+    else:
+        with suppress(OSError):  # the exit code still reports the failure
+            print_failure(console(stderr=True), "dwd", failure)
+    return _EXIT_CODES.get(failure.code, FAULT if failure.fault else REFUSED)
+
+
+def build_parser() -> Parser:
+    """Build the argument parser for all commands."""
+    parser = Parser(
+        prog="dwd",
+        description="Run and administer the DataWarehouse FS storage daemon.",
+        epilog=_EPILOG,
+    )
+    commands = parser.add_subparsers(metavar="COMMAND", required=True)
+    serve = commands.add_parser(_SERVE, help="run the daemon", description="Run the daemon for a data directory.")
+    serve.set_defaults(verb=_SERVE)
+    add_common(serve)
+    bricks = serve.add_mutually_exclusive_group()
+    bricks.add_argument(
+        "--bricks", type=int, metavar="N", help="for a new volume: number of bricks to create in the data directory"
+    )
+    bricks.add_argument(
+        "--brick", action="append", metavar="DIR", help="for a new volume: a brick directory; repeat for each brick"
+    )
+    serve.add_argument(
+        "--protection", metavar="P", help="for a new volume: protection mode (None, Replica2, Replica3, 4+2, ...)"
+    )
+    serve.add_argument("--tier", metavar="T", help=f"for a new volume: tier ({', '.join(Tier)})")
+    serve.add_argument(
+        "--availability", metavar="A", help=f"for a new volume: availability level ({', '.join(Availability)})"
+    )
+    serve.add_argument(
+        "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, even if they share a device"
+    )
+    serve.add_argument(
+        "--metrics-listen",
+        metavar="HOST:PORT",
+        help="address on which to serve /metrics, or off (default: a loopback port)",
+    )
+    serve.add_argument(
+        "--log-format", choices=["console", "json"], help="human-readable lines (default) or JSON objects"
+    )
+    serve.add_argument("--existing", action="store_true", help="fail instead of creating a new volume")
+    serve.add_argument(
+        "--background",
+        action="store_true",
+        help="run in the background and return once the daemon is serving; logs go to DATA/dwd.log",
+    )
+    add_verbs(commands, VERBS)
+    return parser
+
+
+# ---- serve ----
+
+
+def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
+    given = ServeOptions(
+        data=data,
+        bricks=parsed.bricks,
+        brick_paths=tuple(map(Path, parsed.brick or ())),
+        protection=parsed.protection,
+        tier=parse_tier(parsed.tier) if parsed.tier else None,
+        availability=parse_availability(parsed.availability) if parsed.availability else None,
+        metadata_mirrors=parsed.metadata_mirrors,
+        existing=parsed.existing,
+        metrics_listen=parsed.metrics_listen,
+        log_format=parsed.log_format,
+    )
+    options = with_config(given)  # validate before anything is created
+    if parsed.background:
+        started = _serve_in_background(attrs.evolve(given, data=options.data))
+        if isinstance(started, StartReport) and not as_json:
+            with suppress(OSError):  # the daemon is serving regardless
+                print_warnings(console(stderr=True), started.problems)
+        return _show(started, as_json=as_json)
+    with loading():
+        from dwd.daemon.app import serve  # noqa: PLC0415  # importing the daemon takes longer than most commands
+
+    return serve(options)
+
+
+def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
+    """Start the daemon in the background and wait until it serves.
+
+    `options` holds only the command-line settings. The daemon reads the configuration file itself, as it does in the
+    foreground.
+    """
+    daemon = start_background(options.data, _arguments(options))
+    deadline = time.monotonic() + _START_S_MAX
+    while time.monotonic() < deadline:
+        failure = daemon.failure()
+        if failure is not None:
+            return failure
+        status = _serving(options.data, daemon.pid)
+        if status is not None:
+            return StartReport(
+                pid=daemon.pid,
+                data=shown_name(os.fsencode(options.data)),
+                log=shown_name(os.fsencode(daemon.log)),
+                problems=status.problems,
+            )
+        time.sleep(_START_POLL_S)
+    raise Unreachable(f"the daemon (pid {daemon.pid}) is not serving after {_START_S_MAX:.0f} s; see {daemon.log}")
+
+
+def _serving(data: Path, pid: int) -> StatusReport | None:
+    """Return the status of the daemon with this pid, or None if it is not serving yet."""
+    try:
+        with open_admin(data) as connection:
+            answer = connection.call(STATUS, StatusRequest(), _silent)
+    except Unreachable:
+        return None
+    if isinstance(answer, Failed) or answer.pid != pid or answer.state == "starting":
+        return None
+    return answer
+
+
+def _arguments(options: ServeOptions) -> list[str]:
+    """Convert options back to command-line arguments."""
+    arguments = ["--data", str(options.data)]
+    for path in options.brick_paths:
+        arguments += ["--brick", str(path.absolute())]
+    for name, text in attrs.evolve(options, brick_paths=()).settings().items():
+        arguments += [f"--{name.replace('_', '-')}", text]
+    return [*arguments, "--existing"] if options.existing else arguments
+
+
+# ---- commands with client-side logic ----
+
+
+def _ask(invocation: Invocation) -> Report | Failed:
+    with open_admin(invocation.data) as connection:
+        return connection.call(invocation.verb, invocation.request, invocation.show)
+
+
+def _version(invocation: Invocation) -> Report | Failed:
+    ours = VersionReport(version=program_version(), admin_protocol=ADMIN_PROTOCOL)
+    try:
+        with open_admin(invocation.data) as connection:
+            theirs = connection.call(VERSION, invocation.request, invocation.show)
+    except (NotRunning, NotPermitted):
+        return ours
+    return theirs if isinstance(theirs, Failed) else msgspec.structs.replace(ours, daemon=theirs.version)
+
+
+def _stop(invocation: Invocation) -> Report | Failed:
+    """Ask the daemon to stop and wait for it to exit. Succeeds if no daemon is running."""
+    try:
+        with open_admin(invocation.data) as connection:
+            process = Process(connection.pid)
+            answer = _asked_to_stop(connection, invocation)
+    except NotRunning:
+        return StopReport(was_running=False, pid=None)
+    if isinstance(answer, Failed):
+        return answer
+    if not process.wait_ended(_STOP_S_MAX):
+        raise Unreachable(f"the daemon (pid {process.pid}) has not exited after {_STOP_S_MAX:.0f} s")
+    return StopReport(was_running=True, pid=process.pid)
+
+
+def _asked_to_stop(connection: AdminConnection, invocation: Invocation) -> Report | Failed | None:
+    """Send the stop request. Return the reply, or None if the daemon exited before replying."""
+    try:
+        return connection.call(STOP, invocation.request, invocation.show)
+    except Unreachable:
+        return None
+
+
+def _fsck(invocation: Invocation) -> Report | Failed:
+    """Run fsck in the daemon or, if none is running, in this process under the data directory lock."""
+    try:
+        return _ask(invocation)
+    except NotRunning:
+        from dwd.daemon.app import offline_fsck  # noqa: PLC0415 - see _serve
+
+        request = msgspec.convert(invocation.request, FsckRequest)
+        return offline_fsck(with_config(ServeOptions(invocation.data)), request, invocation.show)
+
+
+def _config_check(invocation: Invocation) -> Report | Failed:
+    from dwd.daemon.app import read_identity  # noqa: PLC0415 - see _serve
+
+    options = with_config(ServeOptions(invocation.data))
+    file, identity = options.data / CONFIG_NAME, read_identity(options.data)
+    return ConfigReport(
+        data=shown_name(os.fsencode(options.data)),
+        file=shown_name(os.fsencode(file)),
+        file_present=file.exists(),
+        settings=options.settings(),
+        volume=None if identity is None else identity.volume.hex(),
+        warning="" if identity is None else options.unmet(identity.protection),
+    )
+
+
+def _init(invocation: Invocation) -> Report | Failed:
+    with loading():
+        from dwd.cli import init_join  # noqa: PLC0415 - see _serve
+
+    request = msgspec.convert(invocation.request, InitRequest)
+    given = ServeOptions(
+        invocation.data,
+        brick_paths=tuple(map(Path, request.brick)),
+        protection=request.protection or None,
+        tier=parse_tier(request.tier) if request.tier else None,
+        availability=parse_availability(request.availability) if request.availability else None,
+    )
+    return init_join.init(with_config(given), request)
+
+
+def _join(invocation: Invocation) -> Report | Failed:
+    with loading():
+        from dwd.cli import init_join as founding  # noqa: PLC0415 - see _serve
+
+    request = msgspec.convert(invocation.request, JoinCommand)
+    return init_join.join(invocation.data.absolute(), [Path(path).absolute() for path in request.brick], request)
+
+
+def _token_create(invocation: Invocation) -> Report | Failed:
+    answer = _ask(invocation)
+    if isinstance(answer, TokenReport) and answer.began_to_listen:
+        with suppress(OSError):  # the token was created regardless
+            print(f"dwd: this node now listens for peers at {answer.address}", file=sys.stderr)
+    return answer
+
+
+def _top(invocation: Invocation) -> int:
+    """Show the overview: continuously on a terminal, otherwise once."""
+    from dwd.cli.top import shown, watch  # noqa: PLC0415  # only this command needs it
+
+    screen, request = console(), msgspec.convert(invocation.request, TopRequest)
+    with open_admin(invocation.data) as connection:
+        if screen.is_terminal and not request.once:
+            failure = watch(screen, lambda since: connection.call(TOP, TopRequest(since=since), _silent))
+            return OK if failure is None else _fail(failure, as_json=False)
+        answer = connection.call(TOP, request, _silent)
+    if isinstance(answer, Failed):
+        return _fail(answer, as_json=False)
+    with written():
+        screen.print(shown(answer, min(screen.width, _ONCE_COLUMNS), None))
+    return OK
+
+
+def _metrics_write(invocation: Invocation) -> Report | Failed:
+    from dwd.monitoring.io.dashboard_export import write_watch_files  # noqa: PLC0415 - see _serve
+
+    request = msgspec.convert(invocation.request, MetricsWriteRequest)
+    written = write_watch_files(Path(os.fsdecode(read_name(request.folder))))
+    return MetricsWriteReport(files=tuple(shown_name(os.fsencode(path)) for path in written))
+
+
+def _metrics_certificate(invocation: Invocation) -> Report | Failed:
+    from dwd.cli.init_join import certify_reader  # noqa: PLC0415 - see _serve
+
+    request = msgspec.convert(invocation.request, MetricsCertificateRequest)
+    return certify_reader(invocation.data.absolute(), Path(os.fsdecode(read_name(request.folder))))
+
+
+def _debug_bundle(invocation: Invocation) -> Report | Failed:
+    from dwd.cli.support_bundle import make_bundle  # noqa: PLC0415 - see _serve
+
+    return make_bundle(invocation.data.absolute(), msgspec.convert(invocation.request, DebugBundleRequest))
+
+
+_PERFORMED_HERE: Final[Mapping[str, Callable[[Invocation], Report | Failed]]] = {
+    VERSION.name: _version,
+    STOP.name: _stop,
+    FSCK.name: _fsck,
+    CONFIG_CHECK.name: _config_check,
+    INIT.name: _init,
+    JOIN.name: _join,
+    TOKEN_CREATE.name: _token_create,
+    REGION_TOKEN.name: _token_create,
+    METRICS_WRITE.name: _metrics_write,
+    METRICS_CERTIFICATE.name: _metrics_certificate,
+    DEBUG_BUNDLE.name: _debug_bundle,
+}
+
+
+def _silent(_: Progress) -> None:
+    """Discard progress updates."""

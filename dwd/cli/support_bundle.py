@@ -1,0 +1,285 @@
+"""`dwd debug bundle`: a support bundle that can be created even if the daemon is hung or not running.
+
+Anything that could hang runs in a child process with time and output limits, and whatever a child fails to collect is
+listed as missing. The bundle contains no volume data and no secrets. If the secrets cannot be read, they cannot be
+redacted, so the logs are omitted as well. Nothing on the node is modified.
+"""
+
+import io
+import os
+import socket
+import tarfile
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import attrs
+import msgspec
+
+from dwd.cli.admin_client import NotRunning, open_admin
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.daemon.config import CONFIG_NAME, ServeOptions, read_config, with_config
+from dwd.host.timed_subprocess import Said, perform_bounded
+from dwd.host.version import program_version
+from dwd.model.errors import BadConfig, DwError, StoreFailed
+from dwd.model.escaping import read_name, shown_name
+from dwd.model.units import MIB
+from dwd.monitoring.core.redaction import Json, Redactor
+from dwd.monitoring.io import diagnostics
+from dwd.monitoring.io.source_index import program_places, program_words
+from dwd.security.pki.cluster_dir import CLUSTER, CLUSTER_NEW
+from dwd.wire.admin.bricks import BRICK_LS
+from dwd.wire.admin.cluster import NODE_LS
+from dwd.wire.admin.command import AnyVerb
+from dwd.wire.admin.debug import DebugBundleReport, DebugBundleRequest
+from dwd.wire.admin.health import HEALTH, HEALTH_DETAIL
+from dwd.wire.admin.metrics import METRICS_SHOW
+from dwd.wire.admin.overview import TOP
+from dwd.wire.admin.protection import HEAL_STATUS, SCRUB_STATUS
+from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, Progress
+from dwd.wire.admin.registry import STATISTICS, STATUS, VERSION, VOLUME_SHOW
+
+ASKED: Final[tuple[AnyVerb, ...]] = (
+    *(VERSION, STATUS, STATISTICS, METRICS_SHOW, HEALTH, HEALTH_DETAIL, VOLUME_SHOW, BRICK_LS),
+    *(HEAL_STATUS, SCRUB_STATUS, TOP, NODE_LS),  # last because it waits for a leader
+)
+GATHER_S_MAX: Final = 20.0
+DEVICES_S_MAX: Final = 5.0
+SAID_BYTES_MAX: Final = 8 * MIB  # per child process
+_ANSWER_S: Final = 5
+_SILENT_MAX: Final = 2  # stop querying the daemon after this many unanswered commands
+_FILE_MODE: Final = 0o600
+_SECRETS: Final = "secrets"
+_LOGS: Final = "logs"
+
+
+@attrs.frozen
+class Piece:
+    """One bundle item: a JSON file, a log line, or (if `file` is empty) a collection error."""
+
+    file: str
+    body: Json
+
+
+def make_bundle(data: Path, request: DebugBundleRequest) -> DebugBundleReport:
+    """Collect diagnostics, redact them and write the archive.
+
+    Raises:
+        BadConfig: the data directory is invalid, or the output file already exists.
+        StoreFailed: the output file cannot be written.
+    """
+    output = Path(os.fsdecode(read_name(request.output))) if request.output else _default_output()
+    if output.exists():
+        raise BadConfig(f"{output}: file already exists; choose another name")
+    gathered = _gather(data)
+    redactor = _redactor(gathered, hide_names=request.redact)
+    files = _files(gathered, redactor, data, redacted=request.redact)
+    packed = _packed(files)
+    _write(output, packed)
+    return DebugBundleReport(
+        output=shown_name(os.fsencode(output)),
+        size=len(packed),
+        redacted=request.redact,
+        files=tuple(files),
+        missing=tuple(gathered.missing),
+    )
+
+
+def _default_output() -> Path:
+    return Path.cwd() / f"dwd-bundle-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz"
+
+
+# ---- collection ----
+
+
+@attrs.define
+class _Gathered:
+    """The output collected from the child processes."""
+
+    json: dict[str, Json] = attrs.field(factory=dict)
+    lines: dict[str, list[str]] = attrs.field(factory=dict)
+    secrets: list[str] = attrs.field(factory=list)
+    missing: list[str] = attrs.field(factory=list)
+
+    def take(self, name: str, said: Said) -> None:
+        if said.problem:
+            self.missing.append(f"{name}: {said.problem}")
+        for file, body in map(msgspec.json.decode, said.lines):
+            if name == _SECRETS:
+                self.secrets.append(body)
+            elif not file:
+                self.missing.append(f"{name}: {body}")
+            elif name == _LOGS:
+                self.lines.setdefault(file, []).append(body)
+            else:
+                self.json[file] = body
+
+
+def _gather(data: Path) -> _Gathered:
+    works = {
+        "folder": lambda: _said(_folder(data)),
+        "daemon": lambda: _said(_daemon(data)),
+        "machine": lambda: _said([Piece("machine.json", diagnostics.machine_facts())]),
+        _SECRETS: lambda: _said(_secrets(data)),
+        _LOGS: lambda: _said(_logs(data)),
+    }
+    gathered = _Gathered()
+    found = perform_bounded(works, seconds=GATHER_S_MAX, bytes_most=SAID_BYTES_MAX)
+    for name, said in found.items():
+        gathered.take(name, said)
+    if found[_SECRETS].problem:
+        gathered.lines.clear()
+        gathered.missing.append("logs: omitted because the secrets to redact could not be read")
+    paths = _paths(data, gathered.json.get("identity.json"))
+    devices = {
+        f"device {number}": partial(_device, number, path, paths if number == 0 else [])
+        for number, path in enumerate(paths)
+    }
+    for name, said in perform_bounded(devices, seconds=DEVICES_S_MAX, bytes_most=SAID_BYTES_MAX).items():
+        gathered.take(name, said)
+    return gathered
+
+
+def _said(pieces: Iterable[Piece]) -> Iterator[bytes]:
+    return (msgspec.json.encode((piece.file, piece.body)) for piece in pieces)
+
+
+def _paths(data: Path, identity: Json) -> list[Path]:
+    """Return the data directory and the brick paths listed in its identity file."""
+    bricks = identity.get("bricks") if isinstance(identity, dict) else None
+    rows = bricks if isinstance(bricks, list) else []
+    return [data, *(data / str(row.get("path")) for row in rows if isinstance(row, dict))]
+
+
+def _device(number: int, path: Path, mounts_of: Sequence[Path]) -> Iterator[bytes]:
+    if mounts_of:  # first device only; reading the mount table needs no disk I/O
+        yield from _said([Piece("mounts.json", diagnostics.mount_facts(list(mounts_of)))])
+    yield from _said([Piece(f"devices/{number}.json", diagnostics.device_facts(path))])
+
+
+def _folder(data: Path) -> Iterator[Piece]:
+    if not data.is_dir():
+        yield Piece("", "the data directory does not exist")
+        return
+    try:
+        settings: Json = dict(with_config(ServeOptions(data)).settings())
+    except DwError as error:
+        settings = {"problem": str(error)}
+    yield Piece("settings.json", settings)
+    for file, facts in diagnostics.folder_facts(data):
+        yield Piece(file, facts)
+
+
+def _daemon(data: Path) -> Iterator[Piece]:
+    """Yield the daemon's reports, preceded by the kernel's process information in case the daemon hangs."""
+    silent = 0
+    for number, verb in enumerate(ASKED):
+        try:
+            with open_admin(data, _ANSWER_S) as connection:
+                if number == 0 and connection.pid:
+                    yield Piece("process.json", diagnostics.process_facts(connection.pid))
+                answer = connection.call(verb, verb.request(), _unseen)
+        except NotRunning:
+            yield Piece("", "not running")
+            return
+        except DwError as error:
+            silent += 1
+            yield Piece("", f"{verb.name}: {error}")
+            if silent == _SILENT_MAX:
+                return
+            continue
+        if isinstance(answer, Failed):
+            yield Piece("", f"{verb.name}: {answer.message}")
+        else:
+            yield Piece(f"daemon/{verb.name.replace(' ', '-')}.json", msgspec.to_builtins(answer))
+
+
+def _unseen(_: Progress) -> None:
+    """Discard progress updates."""
+
+
+def _secrets(data: Path) -> Iterator[Piece]:
+    """Yield each line of secret material to redact. Raises OSError if a secret cannot be read."""
+    files = [path for folder in (CLUSTER, CLUSTER_NEW) for path in sorted((data / folder).glob("*.key"))]
+    try:
+        token = read_config(data).metrics_token_file
+    except BadConfig:
+        token = None
+    if token is not None and (data / token).exists():
+        files.append(data / token)
+    for file in files:
+        for line in file.read_bytes().decode("utf-8", "backslashreplace").split("\n"):
+            if line.strip() and not line.startswith("-----"):
+                yield Piece(_SECRETS, line.strip())
+
+
+def _logs(data: Path) -> Iterator[Piece]:
+    for name in diagnostics.LOGS:
+        try:
+            for line in diagnostics.log_lines(data / name):
+                yield Piece(f"logs/{name}", line)
+        except FileNotFoundError:
+            yield Piece("", f"{name}: not found; only processes started in the background write this log")
+        except OSError as error:
+            yield Piece("", f"{name}: {error.strerror}")
+
+
+# ---- redaction and archiving ----
+
+
+def _redactor(gathered: _Gathered, *, hide_names: bool) -> Redactor:
+    vocabulary = program_words() if hide_names else None
+    redactor = Redactor(gathered.secrets, vocabulary=vocabulary, places=program_places())
+    names = [socket.gethostname(), *(os.environ.get(name, "") for name in ("USER", "LOGNAME", "HOME"))]
+    redactor.learn(names)
+    for body in gathered.json.values():
+        redactor.learn_from(body)
+    return redactor
+
+
+def _files(gathered: _Gathered, redactor: Redactor, data: Path, *, redacted: bool) -> dict[str, bytes]:
+    """Return the contents of the bundle, keyed by file name."""
+    redactor.learn([shown_name(os.fsencode(data)), shown_name(os.fsencode(data / CONFIG_NAME))])
+    about: Json = {
+        "made": int(time.time()),
+        "version": program_version(),
+        "admin_protocol": ADMIN_PROTOCOL,
+        "redacted": redacted,
+        "missing": list(gathered.missing),
+    }
+    documents = {"bundle.json": about} | dict(sorted(gathered.json.items()))
+    files = {name: msgspec.json.format(msgspec.json.encode(redactor.value(body))) for name, body in documents.items()}
+    logs = {name: "\n".join(_log_line(redactor, line) for line in lines) for name, lines in gathered.lines.items()}
+    return files | {name: text.encode("utf-8", "backslashreplace") for name, text in sorted(logs.items())}
+
+
+def _log_line(redactor: Redactor, line: str) -> str:
+    """Redact one log line, in either console or JSON format."""
+    if line.startswith("{"):
+        try:
+            said = msgspec.json.decode(line)
+        except UNDECODABLE:
+            return redactor.text(line)
+        return msgspec.json.encode(redactor.value(said)).decode()
+    return redactor.text(line)
+
+
+def _packed(files: dict[str, bytes]) -> bytes:
+    into = io.BytesIO()
+    with tarfile.open(fileobj=into, mode="w:gz") as tar:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(f"dwd-bundle/{name}")
+            entry.size, entry.mode, entry.mtime = len(content), _FILE_MODE, int(time.time())
+            tar.addfile(entry, io.BytesIO(content))
+    return into.getvalue()
+
+
+def _write(output: Path, content: bytes) -> None:
+    """Write the archive with owner-only permissions, so that it can be reviewed before it is shared."""
+    try:
+        with os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _FILE_MODE), "wb") as file:
+            file.write(content)
+    except OSError as error:
+        raise StoreFailed(f"{output}: {error.strerror}; specify a writable file with --output") from error

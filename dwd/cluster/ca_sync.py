@@ -1,0 +1,65 @@
+"""The per-node side of CA rotation: trust both CAs, present a new certificate, then trust only the new CA.
+
+The node checks the CA record at startup and whenever it changes; the next check completes any step that a crash
+interrupted. Every step is based on a fresh read. Acting on a stale record, as a newly started node may have, would
+revert the node and cut it off from peers that have moved on.
+"""
+
+import logging
+from typing import Final
+
+import trio
+
+from dwd.cluster.ports import OwnAuthority
+from dwd.cluster.rotation_plan import Rotation, Step, plan_following
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import DwError
+from dwd.statemachine.schema.records import AuthorityRecord
+
+_log = logging.getLogger("dwd.cluster")
+_STEPS_MAX: Final = 2 * len(Step)  # per pass; more means that a step has no effect
+_AGAIN_S: Final = 2.0
+
+
+class AuthorityFollowing:
+    """A task on every cluster node that keeps its certificates in line with the CA record."""
+
+    def __init__(self, metadata: Metadata, own: OwnAuthority) -> None:
+        self._metadata = metadata
+        self._own = own
+        self._changed = trio.Event()
+
+    def changed(self) -> None:
+        """Signal that the CA record has changed."""
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Follow the CA record until cancelled."""
+        while True:
+            self._changed = trio.Event()
+            patience = _AGAIN_S
+            try:
+                if await self.follow():
+                    patience = float("inf")
+            except DwError as failure:
+                _log.warning("cannot apply the CA rotation on this node yet: %s", failure)
+            with trio.move_on_after(patience):
+                await self._changed.wait()
+
+    async def follow(self) -> bool:
+        """Perform pending rotation steps and return whether none remain. Raises DwError if a step fails."""
+        for _ in range(_STEPS_MAX):
+            record = self._metadata.state.authority()
+            if record is None or await self._next(record) is None:
+                return True
+            await self._metadata.refresh()
+            record = self._metadata.state.authority() or record
+            step = await self._next(record)
+            if step is not None:
+                await self._own.do(step, record.new)
+        return False
+
+    async def _next(self, record: AuthorityRecord) -> Step | None:
+        own = self._own
+        rotation = Rotation(record.stage, own.fingerprint(record.old), own.fingerprint(record.new))
+        return plan_following(rotation, await own.standing())

@@ -1,0 +1,35 @@
+"""Detection of clock skew between this node and the leader. It only warns: skew affects only timestamps.
+
+Every command carries the leader's time. A command delayed in transit looks like skew, so the threshold is far above any
+expected delay.
+"""
+
+from typing import Final
+
+from dwd.model.units import NS_PER_S
+from dwd.ports import WallClock
+from dwd.statemachine.schema.commands import Command
+from dwd.statemachine.schema.outcomes import Outcome
+
+_APART_NS_MAX: Final = 60 * NS_PER_S
+
+
+class ClockWatch:
+    """An observer of applied commands that compares their timestamps with the local clock."""
+
+    def __init__(self, clock: WallClock) -> None:
+        self._clock = clock
+        self._ahead = 0  # nanoseconds by which the last command was ahead of the local clock
+
+    def applied(self, command: Command, _: Outcome) -> None:
+        """Compare the command's timestamp with the local clock."""
+        self._ahead = command.time - self._clock.now_ns()
+
+    def problems(self) -> tuple[str, ...]:
+        """Return a warning if the skew exceeds the threshold."""
+        if abs(self._ahead) <= _APART_NS_MAX:
+            return ()
+        how = "behind" if self._ahead > 0 else "ahead of"
+        apart = abs(self._ahead) // NS_PER_S
+        said = f"this machine's clock is {apart} s {how} the leader's: synchronize both with NTP"
+        return (f"{said}; no data is at risk, but files get wrong timestamps",)

@@ -1,0 +1,262 @@
+"""Cluster growth: join tokens, admission of new nodes, and each node's own record.
+
+Input from an operator or a joining node is validated before it is logged. A token is shown only once; the state stores
+its hash. A node that lost the reply to its join request retries with the same key and gets the same id.
+"""
+
+import errno
+import secrets
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+import attrs
+
+from dwd.cluster.membership_plan import takes_witness
+from dwd.cluster.ports import Listening
+from dwd.cluster.token_expiry import TokenLives
+from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, encode_token, token_hash
+from dwd.codec.node_settings import NodeSettings
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.metadata.cas_retry import change_record
+from dwd.metadata.metadata import Metadata
+from dwd.model.cluster import Labels, NodeStanding, check_node_name, parse_address
+from dwd.model.errors import (
+    BadConfig,
+    BadRequest,
+    BadToken,
+    NamespaceRefusal,
+    NameTaken,
+    NotAMember,
+    NotPermitted,
+    Overloaded,
+    Refusal,
+)
+from dwd.model.ids import LogIndex, NodeId
+from dwd.model.tiers import NOTHING_CHOSEN, Choices
+from dwd.model.units import NS_PER_S
+from dwd.ports import WallClock
+from dwd.statemachine.cluster.ca import is_rotating
+from dwd.statemachine.cluster.nodes import node_named
+from dwd.statemachine.schema.commands import PutNode, PutToken, UseToken
+from dwd.wire.admin.reports_cluster import TokenReport
+from dwd.wire.peer_messages import JoinAccepted, JoinRequest
+
+TOKEN_S_MAX: Final = 30 * 86_400
+_TOKEN_ADDRESSES_MAX: Final = 8
+_LIFE_OFF_MAX: Final = 0.1  # fraction by which clock skew may lengthen or shorten a token's lifetime
+_NEVER_MADE: Final = (
+    "this cluster has no such token: it was not created here, has expired, or was invalidated by a CA rotation"
+)
+_EXPIRED: Final = "the token has expired"
+_ROTATING: Final = "a CA rotation is in progress (`dwd ca status`), and earlier tokens are invalid"
+
+
+@attrs.define(eq=False)
+class Cluster:
+    """The join and token service of a node. All changes go through the log."""
+
+    identity: VolumeIdentity
+    metadata: Metadata
+    clock: WallClock
+    listening: Listening
+    choices: Choices = NOTHING_CHOSEN
+    lives: TokenLives = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        """Start tracking token lifetimes."""
+        self.lives = TokenLives(self.metadata.state)
+
+    # ---- members ----
+
+    def addresses(self) -> dict[NodeId, str]:
+        """Return the address of every node that has not been removed."""
+        return {node.id: node.address for node in self.metadata.state.nodes() if node.is_present}
+
+    async def announce(self, settings: NodeSettings) -> None:
+        """Update this node's record from its settings. Called at startup and when the node starts listening.
+
+        Raises:
+            NameTaken: another node has the same name.
+            NotAMember: this node was removed.
+        """
+        try:
+            await change_record(self.metadata, lambda: self._announcement(settings))
+        except NamespaceRefusal as refusal:
+            if refusal.number == errno.EEXIST and node_named(self.metadata.state, settings.name) is not None:
+                raise NameTaken(f"another node of this cluster is already named {settings.name!r}") from refusal
+            raise
+        await self.metadata.barrier()
+
+    def _announcement(self, settings: NodeSettings) -> PutNode | None:
+        """Return the command that updates this node's record, or None. The admin state is left unchanged."""
+        own = self.identity.node
+        known = self.metadata.state.find_node(own)
+        if known is not None and not known.is_present:
+            raise NotAMember(f"node {own} ({known.name}) was removed from this cluster")
+        place = (settings.name, settings.address, settings.region, settings.zone, settings.rack)
+        if known is None:
+            return PutNode(own, *place, NodeStanding.ACTIVE, settings.witness, LogIndex(0))
+        if place == (known.name, known.address, known.region, known.zone, known.rack):
+            return None
+        return PutNode(own, *place, known.standing, settings.witness, known.changed)
+
+    # ---- tokens ----
+
+    async def create_token(self, listen: str, expires_s: float) -> TokenReport:
+        """Create a token that lets one node join. Start listening for peers if this node does not yet.
+
+        Raises:
+            BadConfig: the node cannot listen on the address or already listens on another, or the lifetime is invalid.
+            DataBusy: the port is in use.
+            Overloaded: there are too many unused tokens, or a CA rotation is in progress.
+        """
+        if not 0 < expires_s <= TOKEN_S_MAX:
+            raise BadConfig(f"a token's lifetime must be 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
+        if listen:
+            parse_address(listen)
+        began = self.listening.address is None
+        address = await self._listen(listen)
+        try:
+            secret, expires = await make_token(self.metadata, self.clock, TokenKind.NODE, expires_s)
+        except NamespaceRefusal as refusal:
+            if refusal.number == errno.EKEYREJECTED:
+                raise Overloaded(f"{_ROTATING}: create a token when the rotation has finished") from refusal
+            raise Overloaded("too many unused tokens: use them, or wait until some expire") from refusal
+        await self.metadata.barrier()
+        token = JoinToken(
+            self.identity.volume, self.listening.issuer.fingerprint, secret, tuple(self._who_takes_in(address))
+        )
+        return TokenReport(
+            token=encode_token(token), expires=expires // NS_PER_S, address=address, began_to_listen=began
+        )
+
+    def _who_takes_in(self, own: str) -> Iterator[str]:
+        """Yield the addresses at which a node can join, this node's first. Witnesses cannot admit nodes."""
+        nodes = [node for node in self.metadata.state.nodes() if node.is_present]
+        if not any(node.id == self.identity.node and node.witness for node in nodes):
+            yield own
+        others = (node.address for node in nodes if node.id != self.identity.node and not node.witness)
+        yield from islice(others, _TOKEN_ADDRESSES_MAX - 1)
+
+    async def _listen(self, listen: str) -> str:
+        now = self.listening.address
+        if now is None:
+            return await self.listening.begin(listen or None)
+        if listen and listen != now:
+            raise BadConfig(f"this node already listens on {now}, and other nodes use that address")
+        return now
+
+    # ---- joining ----
+
+    async def join(self, request: JoinRequest) -> JoinAccepted:
+        """Admit a node to the cluster.
+
+        Raises:
+            BadToken, NameTaken, BadConfig, BadRequest, Overloaded: the node may not join; nothing was changed.
+            NotPermitted, Unreachable: the joining node should try another member.
+        """
+        _check_joiner(request)
+        issuer = self.listening.issuer
+        if not issuer.ca_key:
+            raise NotPermitted("this node is a witness and cannot admit nodes: join through another node")
+        hashed, key = token_hash(request.secret), issuer.key_of(request.csr)
+        await self._look_for_token(hashed)
+        if self.lives.is_over(hashed):
+            raise BadToken(_EXPIRED)
+        if request.witness:
+            await self._check_use_for_witness(request.name)
+        place = (request.name, request.address, request.region, request.zone, request.rack)
+        use = UseToken(hashed, *place, request.witness, key)
+        try:
+            node = NodeId((await self.metadata.perform(use)).value)
+        except NamespaceRefusal as refusal:
+            raise _declined(refusal, request) from refusal
+        await self.metadata.barrier()
+        return JoinAccepted(
+            node=node,
+            volume=self.identity.volume,
+            created=self.identity.created,
+            protection=self.identity.protection,
+            certificate=issuer.issue(node, request.csr),
+            authority=issuer.ca,
+            authority_key=b"" if request.witness else issuer.ca_key,
+            addresses=tuple(sorted(self.addresses().items())),
+            choices=self.choices,
+        )
+
+    async def _check_use_for_witness(self, name: str) -> None:
+        """Reject a witness that the group would leave waiting indefinitely. Raises BadConfig, Unreachable."""
+        await self.metadata.refresh()
+        staying = [node for node in self.metadata.state.nodes() if node.standing < NodeStanding.LEAVING]
+        full = sum(not node.witness for node in staying)
+        there = sum(node.witness and node.name != name for node in staying)  # the request may be a retry
+        if not takes_witness(full, there):
+            raise BadConfig(
+                f"a cluster needs more full nodes than witnesses, and this one would have {full} and {there + 1}: "
+                "join a full node first, or remove a lost witness (`dwd node remove`); the token is still valid"
+            )
+
+    async def _look_for_token(self, hashed: bytes) -> None:
+        """Check that the token exists, so that guessed secrets never consume space in the log.
+
+        A token created a moment ago may not have reached this node yet. Raises BadToken, Unreachable, Overloaded.
+        """
+        state = self.metadata.state
+        if state.find_token(hashed) is None:
+            await self.metadata.refresh()
+            if is_rotating(state):
+                raise BadToken(f"{_ROTATING}: create a new token when the rotation has finished")
+            if state.find_token(hashed) is None:
+                raise BadToken(_NEVER_MADE)
+
+
+async def make_token(metadata: Metadata, clock: WallClock, kind: TokenKind, life_s: float) -> tuple[bytes, int]:
+    """Create a token and return its secret and expiry time.
+
+    The expiry is on the leader's clock, which this node learns once the leader has logged a command.
+
+    Raises:
+        NamespaceRefusal: no token can be created now.
+    """
+    life_ns = round(life_s * NS_PER_S)
+
+    async def put(now: int) -> tuple[bytes, int]:
+        secret = secrets.token_bytes(SECRET_BYTES)
+        await metadata.perform(PutToken(token_hash(secret, kind), now + life_ns))
+        return secret, now + life_ns
+
+    now = clock.now_ns()
+    made = await put(now)
+    logged = metadata.state.logged
+    # The first token is never disclosed if it is replaced.
+    return made if abs(logged - now) <= life_ns * _LIFE_OFF_MAX else await put(logged)
+
+
+def _check_joiner(request: JoinRequest) -> None:
+    check_node_name(request.name)
+    if parse_address(request.address).is_anywhere:
+        raise BadConfig(
+            f"address {request.address!r} is a wildcard that other nodes cannot connect to: use this machine's own "
+            "address"
+        )
+    Labels(request.region, request.zone, request.rack).domain(request.name)
+    if len(request.secret) != SECRET_BYTES:
+        raise BadRequest(f"a token's secret must be {SECRET_BYTES} bytes long")
+
+
+def _declined(refusal: NamespaceRefusal, request: JoinRequest) -> Refusal:
+    """Translate the state machine's errno into a join error."""
+    match refusal.number:
+        case errno.ENOENT:
+            return BadToken(_NEVER_MADE)
+        case errno.EKEYREJECTED:
+            return BadToken(f"{_ROTATING}: create a new token when the rotation has finished")
+        case errno.ETIME:
+            return BadToken(_EXPIRED)
+        case errno.EALREADY:
+            return BadToken("the token has already been used: each token admits one node")
+        case errno.EEXIST:
+            return NameTaken(f"another node of this cluster is already named {request.name!r}")
+        case _:
+            return Overloaded("the cluster has reached the maximum number of nodes")

@@ -1,0 +1,166 @@
+"""Reconciliation of Raft membership and leadership with the node records.
+
+The leader makes one change at a time. The desired state is entirely in the records, so the next leader completes
+whatever was interrupted. A refused change is reported and retried. A leader outside the preferred area transfers
+leadership only after a node in that area has been eligible for a while, so a flapping node is never chosen.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from dwd.cluster.membership_plan import Step, find_heir, find_preferred, plan_step, seen_from
+from dwd.cluster.ports import RaftGroup, Reach
+from dwd.metadata.cas_retry import put
+from dwd.metadata.metadata import Metadata
+from dwd.model.cluster import EVERYWHERE, Area, NodeStanding
+from dwd.model.errors import NotLeader, Refusal
+from dwd.model.ids import NodeId
+from dwd.model.topology import Standing
+from dwd.raft.configuration import ChangeKind
+from dwd.runtime.aligned_ticks import until_next_beat
+from dwd.statemachine.schema.commands import CloseSession, PutNode
+from dwd.statemachine.schema.records import NodeRecord
+
+_log = logging.getLogger("dwd.cluster")
+_WORDS: Final = {
+    ChangeKind.LEARNER: "joins",
+    ChangeKind.VOTER: "becomes a voter",
+    ChangeKind.WITNESS: "joins as a witness",
+    ChangeKind.REMOVE: "leaves",
+}
+_IDLE_S: Final = 1.0
+_BUSY_S: Final = 0.1  # poll interval while a learner catches up or a change is in progress
+_HAND_OVER_S_MAX: Final = 5.0  # timeout after which the transfer is retried
+_FIT_S: Final = 10.0  # also the minimum time between transfers, each of which stalls changes
+_STEP_DOWN_S_MAX: Final = 1.2  # two election timeouts, by which time the others have elected a leader anyway
+
+
+class Membership:
+    """The leader task that applies membership changes."""
+
+    def __init__(
+        self,
+        group: RaftGroup,
+        reach: Reach,
+        metadata: Metadata,
+        before_growing: Callable[[], Awaitable[None]],
+        lead_in: Area = EVERYWHERE,
+    ) -> None:
+        """Initialize the task.
+
+        `before_growing` is awaited before the first other node becomes a member, after which no mount may cache as if
+        it were alone.
+        """
+        self._group = group
+        self._reach = reach
+        self._metadata = metadata
+        self._before_growing = before_growing
+        self._lead_in = lead_in
+        self._unfit_at = 0.0  # the last time there was no eligible preferred node
+        self._wake = trio.Event()
+        self.stepped = trio.Event()  # set and replaced after every step
+        self.problem = ""  # why the membership cannot be changed, if anything blocks it
+
+    def wake(self) -> None:
+        """Signal that a node record has changed."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Apply membership changes until cancelled at the end of this node's leadership."""
+        self._unfit_at = trio.current_time()
+        while True:
+            self._wake = trio.Event()
+            busy = await self._step_or_say_why_not()
+            stepped, self.stepped = self.stepped, trio.Event()
+            stepped.set()
+            with until_next_beat(_BUSY_S if busy else _IDLE_S):
+                await self._wake.wait()
+
+    async def _step_or_say_why_not(self) -> bool:
+        try:
+            busy = await self.step()
+        except Refusal as refusal:
+            self.problem = f"the cluster membership cannot be changed now: {refusal}"
+            return True
+        self.problem = ""
+        return busy
+
+    async def step(self) -> bool:
+        """Perform the next step and return whether more are expected soon. Raises Refusal if it must wait."""
+        group = self._group
+        if not (group.leads and group.members_settled):
+            return True
+        step = self._plan()
+        if step.hand_over_to is not None:
+            await self._hand_over(step.hand_over_to)
+        elif step.changes:
+            if step.grows:
+                await self._before_growing()
+            group.change(step.changes)
+            _log.info("membership change: %s", ", ".join(f"node {one.node} {_WORDS[one.kind]}" for one in step.changes))
+        elif not step.gone and self._lead_in != EVERYWHERE:
+            await self._prefer()
+        for node in step.gone:
+            await self._remove(node)
+        return bool(step.changes or step.gone or group.members.learners)
+
+    def _plan(self) -> Step:
+        seen = seen_from(self._group, self._reach)
+        return plan_step(self._metadata.state.nodes(), self._group.members, seen)
+
+    async def _prefer(self) -> None:
+        group, now = self._group, trio.current_time()
+        known = {node.id: node for node in self._metadata.state.nodes()}
+        heir = find_preferred(known, group.members, seen_from(group, self._reach), self._lead_in)
+        if heir is None:
+            self._unfit_at = now
+        elif now - self._unfit_at >= _FIT_S:
+            _log.info(
+                "transferring leadership to node %d, which is in the preferred area %s",
+                heir,
+                "/".join(self._lead_in.labels),
+            )
+            await self._hand_over(heir)
+            self._unfit_at = trio.current_time()
+
+    async def _hand_over(self, heir: NodeId) -> None:
+        self._group.transfer(heir)
+        with trio.move_on_after(_HAND_OVER_S_MAX):
+            while self._group.leads:
+                await self._group.changed.wait()
+
+    async def step_down(self) -> None:
+        """Transfer leadership before shutdown, if possible, so that peers need not wait for a timeout."""
+        group = self._group
+        known = {node.id: node for node in self._metadata.state.nodes()}
+        heir = find_heir(known, group.members, seen_from(group, self._reach)) if group.leads else None
+        if heir is None:
+            return
+        with suppress(NotLeader), trio.move_on_after(_STEP_DOWN_S_MAX):
+            group.transfer(heir)
+            while group.leader != heir:
+                await group.changed.wait()
+            _log.info("node %d is now the leader", heir)
+
+    async def _remove(self, node: NodeRecord) -> None:
+        """Remove the bricks and session of a node that has left the group, then mark it as removed."""
+        state = self._metadata.state
+        for brick in list(state.bricks()):
+            if brick.node == node.id and brick.standing is not Standing.REMOVED:
+                gone = put(replace(brick, standing=Standing.REMOVED, note=f"node {node.name} was removed"))
+                await self._metadata.perform(gone)
+        for session, record in list(state.sessions()):
+            if record.daemon and record.node == node.id:
+                await self._metadata.perform(CloseSession(session))
+        await self._metadata.perform(with_standing(node, NodeStanding.REMOVED))
+
+
+def with_standing(node: NodeRecord, standing: NodeStanding) -> PutNode:
+    """Return the command that sets the admin state of a node."""
+    place = (node.address, node.region, node.zone, node.rack)
+    return PutNode(node.id, node.name, *place, standing, node.witness, node.changed)

@@ -1,0 +1,402 @@
+"""Admin operations on nodes: list, drain, undrain, remove and leadership transfer.
+
+The leader serves these. All checks run before anything changes. An operation that has started is stored in the node
+records, and any later leader completes it (see `dwd.cluster.membership`).
+"""
+
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.reprobe import confirm
+from dwd.cluster.membership import Membership, with_standing
+from dwd.cluster.membership_plan import find_heir, seen_from
+from dwd.cluster.ports import RaftGroup, Reach
+from dwd.cluster.quorum_check import RollCall, deciding, majority
+from dwd.maintenance.brick_checks import worst
+from dwd.maintenance.loss_impact import EXAMPLES, BadShards, Exposed, Held, expose, held_on, judge_loss
+from dwd.metadata.cas_retry import change_record, put
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.read_views import Beat, Snapshots
+from dwd.model.cluster import NodeStanding
+from dwd.model.errors import BrickInUse, NothingToDo, NotLeader, NotSafe, Overloaded, QuorumAtRisk, UnknownNode
+from dwd.model.ids import BrickId, NodeId
+from dwd.model.topology import Standing
+from dwd.model.units import NS_PER_S
+from dwd.placement.balance import Shortfall, drain_shortfall
+from dwd.placement.loss_analysis import Fate
+from dwd.segments.diagnosis import candidates
+from dwd.statemachine.schema.commands import PutBrick, PutNode
+from dwd.statemachine.schema.records import BrickRecord, NodeRecord
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.reports_cluster import (
+    NodeListReport,
+    NodeReport,
+    NodeRow,
+    NodeStandingName,
+    OkToStopReport,
+    RoleName,
+    TransferReport,
+)
+
+DRAINED_WITH_NODE: Final = "its node is drained"  # stored brick note; undrain reactivates the bricks that have it
+_GOES_ON: Final = "the removal is still in progress; the leader will complete it"
+_REMOVAL_S_MAX: Final = 30.0  # after this timeout the reply says that the removal is still in progress
+_TRANSFER_S_MAX: Final = 10.0
+_STANDINGS: Final[dict[NodeStanding, NodeStandingName]] = {
+    NodeStanding.ACTIVE: "active",
+    NodeStanding.DRAINING: "draining",
+    NodeStanding.LEAVING: "leaving",
+    NodeStanding.REMOVED: "removed",
+}
+
+
+@attrs.define(eq=False)
+class NodeOperations:
+    """The admin operations on nodes. Every node has an instance, but only the leader's is authoritative."""
+
+    group: RaftGroup
+    reach: Reach
+    metadata: Metadata
+    bricks: Bricks
+    snapshots: Snapshots
+    bad_shards: Callable[[], BadShards]
+    membership: Membership
+    wake_mover: Callable[[], None]
+    _one_at_a_time: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+
+    @property
+    def _roll(self) -> RollCall:
+        return RollCall(self.group, self.reach, self.metadata.state)
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Serialize changes, because two changes may each be safe alone but unsafe together.
+
+        Raises NotLeader if leadership was lost while waiting.
+        """
+        async with self._one_at_a_time:
+            if not self.group.leads:
+                raise NotLeader(f"node {self.group.node_id} is no longer the leader: try again")
+            yield
+
+    # ---- ls ----
+
+    def show(self) -> NodeListReport:
+        """List every node that has not been removed."""
+        group = self.group
+        return NodeListReport(
+            leader=group.leader or None,
+            answered_by=group.node_id,
+            term=group.term,
+            commit=group.committed,
+            applied=group.applied,
+            changing=not group.members_settled,
+            nodes=tuple(self._row(node) for node in self.metadata.state.nodes() if node.is_present),
+            problem=self.membership.problem,
+        )
+
+    def _row(self, node: NodeRecord) -> NodeRow:
+        leading = node.id == self.group.node_id and self.group.leads
+        return NodeRow(
+            id=node.id,
+            name=node.name,
+            address=node.address,
+            region=node.region,
+            zone=node.zone,
+            rack=node.rack,
+            standing=_STANDINGS[node.standing],
+            role=self._role(node.id),
+            connected=self._roll.answers(node.id) if self.group.leads else self.reach.is_heard(node.id),
+            lag=0 if leading else self.group.lag(node.id),
+            bricks=len(self._bricks_of(node)),
+            since=node.since // NS_PER_S,
+        )
+
+    def _role(self, node: NodeId) -> RoleName:
+        members = self.group.members
+        if node in members.witnesses:
+            return "witness"  # even while it is briefly the leader to hand over its log
+        if node == self.group.leader:
+            return "leader"
+        if members.votes(node):
+            return "voter"
+        return "learner" if node in members.members else "none"
+
+    # ---- drain, undrain ----
+
+    async def drain(self, name: str, *, force: bool, dry_run: bool) -> NodeReport:
+        """Start moving all shards and the leadership off a node.
+
+        Raises:
+            UnknownNode: there is no such node.
+            NotSafe: its shards cannot be placed elsewhere.
+        """
+        await confirm(self.bricks)
+        async with self._turn():
+            return await self._drain(self._node(name), force=force, dry_run=dry_run)
+
+    async def _drain(self, node: NodeRecord, *, force: bool, dry_run: bool) -> NodeReport:
+        own = self._bricks_of(node)
+        numbers = {brick.id for brick in own}
+        known = candidates(self.bricks, within_reserve=True)
+        is_last = not any(one.weight > 0 and one.brick not in numbers for one in known)
+
+        def count(state: State, _: Beat) -> Shortfall | None:
+            return drain_shortfall(state.segments(b"S"), numbers, known)
+
+        shortfall = await self.snapshots.ask(count) if own else None
+        warning = _drain_warning(node, shortfall, is_last=bool(own) and is_last)
+        if warning and not force:
+            raise NotSafe(warning)
+        if not dry_run:
+            await self._stand(node, NodeStanding.DRAINING)
+            for brick in own:
+                if brick.standing is Standing.ACTIVE:
+                    await self._stand_brick(brick, Standing.DRAINING, DRAINED_WITH_NODE)
+            await self._settled()
+        return self._report(node, own, dry_run=dry_run, warning=warning)
+
+    async def undrain(self, name: str) -> NodeReport:
+        """Return a draining node to service. Raises UnknownNode, NothingToDo."""
+        async with self._turn():
+            return await self._undrain(self._node(name))
+
+    async def _undrain(self, node: NodeRecord) -> NodeReport:
+        if node.standing is not NodeStanding.DRAINING:
+            raise NothingToDo(f"node {node.name} is not draining: it is {_STANDINGS[node.standing]}")
+        await self._stand(node, NodeStanding.ACTIVE)
+        taken_back = [brick for brick in self._bricks_of(node) if brick.note == DRAINED_WITH_NODE]
+        for brick in taken_back:
+            await self._stand_brick(brick, Standing.ACTIVE, "")
+        await self._settled()
+        return self._report(node, taken_back, dry_run=False)
+
+    async def _stand(self, node: NodeRecord, standing: NodeStanding) -> None:
+        def decide() -> PutNode:
+            return with_standing(self.metadata.state.find_node(node.id) or node, standing)
+
+        await change_record(self.metadata, decide)
+
+    async def _stand_brick(self, one: BrickRecord, standing: Standing, note: str) -> None:
+        def decide() -> PutBrick:
+            now = self.metadata.state.find_brick(one.id) or one
+            return put(replace(now, standing=standing, note=note))
+
+        await change_record(self.metadata, decide)
+
+    async def _settled(self) -> None:
+        await self.metadata.barrier()
+        self.membership.wake()
+        self.wake_mover()
+
+    # ---- remove ----
+
+    async def remove(self, name: str, *, force: bool, dry_run: bool) -> NodeReport:
+        """Remove a node from the cluster.
+
+        Raises:
+            UnknownNode: there is no such node.
+            QuorumAtRisk: the remaining nodes would have no quorum.
+            BrickInUse: its bricks hold shards or are in service.
+            NotSafe: the node is online, and removing it would lose data.
+            NotLeader: the node was the leader and has stepped down; retry at the new leader.
+        """
+        async with self._turn():
+            return await self._remove(self._node(name), force=force, dry_run=dry_run)
+
+    async def _remove(self, node: NodeRecord, *, force: bool, dry_run: bool) -> NodeReport:
+        await self._roll.call()
+        self._roll.check_quorum_without(node)
+        own = self._bricks_of(node)
+        numbers = {brick.id for brick in own}
+        held, exposed = await self._loss(numbers)
+        if node.standing is not NodeStanding.LEAVING:
+            _check_held(node, held, exposed, works=self.reach.is_heard(node.id))
+            if not force:
+                _check_empty(node, own, held, exposed)
+        if not dry_run:
+            await self._hand_over(node)
+            await self._stand(node, NodeStanding.LEAVING)
+            await self._settled()
+            await self._wait_removed(node.id)
+        now = self.metadata.state.find_node(node.id) or node
+        going_on = not dry_run and now.is_present
+        warning = _GOES_ON if going_on else ""
+        return self._report(now, own, dry_run=dry_run, warning=warning, exposed=exposed)
+
+    def own_removal(self, name: str) -> NodeReport | None:
+        """Return the result of `remove` if this node is the one removed; it is disconnected before the reply."""
+        own = self.metadata.state.find_node(self.group.node_id)
+        if own is None or name not in {own.name, str(own.id)} or own.standing < NodeStanding.LEAVING:
+            return None
+        return self._report(own, self._bricks_of(own), dry_run=False, warning=_GOES_ON if own.is_present else "")
+
+    async def _hand_over(self, node: NodeRecord) -> None:
+        """Transfer leadership if the node to remove is the leader. Raises NotLeader, QuorumAtRisk."""
+        if node.id == self.group.node_id:
+            await self.transfer("")
+            raise NotLeader(f"node {node.name} has stepped down as leader: try again so that the new leader removes it")
+
+    async def _wait_removed(self, node: NodeId) -> None:
+        with trio.move_on_after(_REMOVAL_S_MAX):
+            while (found := self.metadata.state.find_node(node)) is not None and found.is_present:
+                await self.membership.stepped.wait()
+
+    async def _loss(self, numbers: Collection[BrickId]) -> tuple[Held, Exposed]:
+        """Return what these bricks hold, and the impact of losing them on top of the current failures."""
+        await confirm(self.bricks, but=numbers)
+        gone = {*numbers, *self._absent()}
+        bad = self.bad_shards()
+
+        def count(state: State, beat: Beat) -> tuple[Held, Exposed]:
+            each = [held for brick, held in held_on(state, beat).items() if brick in numbers]
+            held = Held(sum(one.shards for one in each), sum(one.bytes for one in each))
+            return held, expose(state, judge_loss(gone, bad), EXAMPLES, beat)
+
+        return await self.snapshots.ask(count)
+
+    def _absent(self) -> set[BrickId]:
+        here = self.bricks.online()
+        return {record.id for record in self.metadata.state.bricks() if record.id not in here}
+
+    # ---- transfer, ok-to-stop ----
+
+    async def transfer(self, name: str) -> TransferReport:
+        """Transfer leadership to another node.
+
+        Raises:
+            UnknownNode, NothingToDo, QuorumAtRisk: the target is unknown, is already the leader or cannot become it.
+            Overloaded: the target did not become the leader in time.
+        """
+        group = self.group
+        target = self._node(name).id if name else self._heir()
+        if target == group.node_id:
+            raise NothingToDo(f"node {self._roll.name(target)} is already the leader")
+        if not group.members.may_lead(target):
+            raise QuorumAtRisk(f"node {self._roll.name(target)} cannot become the leader: it is a {self._role(target)}")
+        if not self._roll.answers(target):
+            raise QuorumAtRisk(f"node {self._roll.name(target)} cannot be reached")
+        group.transfer(target)
+        with trio.move_on_after(_TRANSFER_S_MAX):
+            while group.leader != target:
+                await group.changed.wait()
+        if group.leader != target:
+            raise Overloaded(f"node {self._roll.name(target)} did not become the leader within {_TRANSFER_S_MAX:.0f} s")
+        return TransferReport(leader=target, name=self._roll.name(target), term=group.term)
+
+    def transferred(self, name: str, before: NodeId) -> TransferReport | None:
+        """Return the result of `transfer` if it succeeded; a forwarding node may see that before the reply."""
+        leader = self.group.leader
+        if not before or leader in {0, before} or name not in {"", self._roll.name(leader), str(leader)}:
+            return None
+        return TransferReport(leader=leader, name=self._roll.name(leader), term=self.group.term)
+
+    def _heir(self) -> NodeId:
+        seen = seen_from(self.group, self.reach)
+        known = {node.id: node for node in self.metadata.state.nodes()}
+        heir = find_heir(known, self.group.members, seen)
+        if heir is None:
+            raise QuorumAtRisk("no other node can become the leader: none is active, reachable and up to date")
+        return heir
+
+    async def ok_to_stop(self, names: Collection[str]) -> OkToStopReport:
+        """Report whether these nodes can safely be stopped at the same time. Raises UnknownNode."""
+        nodes = [self._node(name) for name in names]
+        stopped = {node.id for node in nodes}
+        await self._roll.call()
+        voters, needed, left, reasons = self._roll.without(stopped)
+        numbers = {brick.id for node in nodes for brick in self._bricks_of(node)}
+        _, exposed = await self._loss(numbers)
+        unreadable = exposed.segments(Fate.UNREADABLE)
+        if unreadable:
+            reasons.append(f"{unreadable} segments would be unreadable ({worst(exposed)})")
+        return OkToStopReport(
+            ok=not reasons,
+            nodes=tuple(sorted(stopped)),
+            voters=voters,
+            needed=needed,
+            left=left,
+            unreadable=unreadable,
+            zero_margin=exposed.segments(Fate.ZERO_MARGIN),
+            reasons=tuple(reasons),
+        )
+
+    def spare_voters(self, lost: Collection[NodeId]) -> int | None:
+        """Return how many more voters may fail besides `lost` and unreachable ones; None if none is missing."""
+        halves = deciding(self.group.members)
+        voters = {voter for half in halves for voter in half}
+        left = {one for one in voters.difference(lost) if one == self.group.node_id or self.reach.is_heard(one)}
+        return None if left == voters else min(len(left.intersection(half)) - majority(half) for half in halves)
+
+    # ---- helpers ----
+
+    def _node(self, name: str) -> NodeRecord:
+        """Return the node with this name or id. Raises UnknownNode."""
+        present = [node for node in self.metadata.state.nodes() if node.is_present]
+        named = [node for node in present if node.name == name] or [node for node in present if str(node.id) == name]
+        if not named:
+            known = ", ".join(f"{node.name} ({node.id})" for node in present)
+            raise UnknownNode(
+                f"there is no node {name!r}; known nodes: {known or 'none (this volume is on one machine)'}"
+            )
+        return named[0]
+
+    def _bricks_of(self, node: NodeRecord) -> list[BrickRecord]:
+        every = self.metadata.state.bricks()
+        return [brick for brick in every if brick.node == node.id and brick.standing is not Standing.REMOVED]
+
+    def _report(
+        self,
+        node: NodeRecord,
+        bricks: Collection[BrickRecord],
+        *,
+        dry_run: bool,
+        warning: str = "",
+        exposed: Exposed | None = None,
+    ) -> NodeReport:
+        now = self.metadata.state.find_node(node.id) or node
+        return NodeReport(
+            id=node.id,
+            name=node.name,
+            standing=_STANDINGS[now.standing],
+            dry_run=dry_run,
+            bricks=tuple(brick.id for brick in bricks),
+            warning=warning,
+            exposed=() if exposed is None else exposed.rows,
+        )
+
+
+def _drain_warning(node: NodeRecord, shortfall: Shortfall | None, *, is_last: bool) -> str:
+    if is_last:
+        return f"node {node.name} has the last writable bricks: first join a node or add a brick elsewhere"
+    return "" if shortfall is None else f"node {node.name} cannot be drained: {shortfall.reason}"
+
+
+def _check_held(node: NodeRecord, held: Held, exposed: Exposed, *, works: bool) -> None:
+    """Raise NotSafe if removing an online node would lose data. `force` does not override this."""
+    unreadable = exposed.segments(Fate.UNREADABLE)
+    if works and held.shards and unreadable:
+        raise NotSafe(
+            f"{unreadable} segments would be unreadable without node {node.name} ({worst(exposed)}), and it is "
+            f"online: drain it first (dwd node drain {node.name}) to avoid data loss"
+        )
+
+
+def _check_empty(node: NodeRecord, bricks: Collection[BrickRecord], held: Held, exposed: Exposed) -> None:
+    """Raise BrickInUse if the node's bricks hold shards or are in service."""
+    if held.shards:
+        raise BrickInUse(
+            f"the bricks of node {node.name} hold {held.shards} shards ({held.bytes} bytes): drain it first "
+            f"(dwd node drain {node.name}); without them {worst(exposed)}"
+        )
+    if any(brick.standing is Standing.ACTIVE for brick in bricks):
+        raise BrickInUse(
+            f"the bricks of node {node.name} are in service and may receive writes at any time: drain it first "
+            f"(dwd node drain {node.name})"
+        )

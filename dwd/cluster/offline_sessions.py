@@ -1,0 +1,56 @@
+"""Sessions of offline nodes, which stay open but stop holding orphans after a grace period.
+
+The grace period ensures that no orphan is held forever. An online node expires its own mounts. A session is never
+closed merely because its node is offline: its requests must still execute exactly once, and the mount resumes when the
+node returns. The session is closed when its node is removed.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from dwd.files.reaper import holding_nodes
+from dwd.metadata.metadata import Metadata
+from dwd.model.ids import NodeId
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.statemachine.schema.commands import CloseSession
+
+_GRACE_S: Final = 90.0  # longer than the grace period of a mount on an online node
+_LOOK_S: Final = 2.0
+
+
+class AwaySessions:
+    """A leader task that tracks the sessions of offline nodes and closes those of removed nodes."""
+
+    def __init__(self, node: NodeId, metadata: Metadata, silence_s: Callable[[NodeId], float]) -> None:
+        self._node = node
+        self._metadata = metadata
+        self._silence_s = silence_s
+        self._leads_since = math.inf
+
+    def holding(self) -> set[NodeId]:
+        """Return the nodes that must release an orphan before it can be deleted."""
+        patience = trio.current_time() - self._leads_since  # a new leader has not heard from any node yet
+        nodes = holding_nodes(self._metadata.state)
+        return {node for node in nodes if node == self._node or min(patience, self._silence_s(node)) <= _GRACE_S}
+
+    async def run(self) -> None:
+        """Close the sessions of removed nodes until cancelled."""
+        self._leads_since = trio.current_time()
+        try:
+            while True:
+                await next_beat(_LOOK_S)
+                await self._close_those_of_the_removed()
+        finally:
+            self._leads_since = math.inf
+
+    async def _close_those_of_the_removed(self) -> None:
+        for session, record in list(self._metadata.state.sessions()):
+            if record.node and record.node != self._node and not self._is_present(record.node):
+                await self._metadata.perform(CloseSession(session))
+
+    def _is_present(self, node: NodeId) -> bool:
+        record = self._metadata.state.find_node(node)
+        return record is not None and record.is_present

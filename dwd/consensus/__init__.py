@@ -1,0 +1,1 @@
+"""Runs one Raft group: log sync, the apply loop and snapshot transfer."""

@@ -1,0 +1,1 @@
+"""Configuration, startup and wiring: connects drivers to services."""

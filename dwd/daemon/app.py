@@ -1,0 +1,245 @@
+"""Top-level runners for the daemon and for offline fsck."""
+
+import gc
+import logging
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory, keep_freed_memory
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.daemon.config import NOWHERE, ServeOptions
+from dwd.daemon.node import open_node
+from dwd.daemon.wiring import Node
+from dwd.gateways.admin.handlers import served
+from dwd.gateways.admin.server import AdminGateway
+from dwd.gateways.mount.rpc import serve_mounts
+from dwd.gateways.mount.witness import refuse_mounts
+from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, Dashboard
+from dwd.gateways.web.endpoints import METRICS_PATH, Observation
+from dwd.gateways.web.http import serve_http
+from dwd.host import data_dir, systemd
+from dwd.host.data_dir import ADMIN_SOCKET, MOUNT_SOCKET
+from dwd.host.log_format import FIELDS, NEVER_DROPPED, start_logging
+from dwd.host.wall_clock import SystemClock
+from dwd.metastore.discovery import find_volume
+from dwd.model.errors import BadConfig, DwError
+from dwd.monitoring.readiness import unready
+from dwd.net.http_listener import Securing, open_http_listener
+from dwd.net.unix_listener import open_listener, peer_of
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.runtime.stall_timeout import Patience
+from dwd.security.pki.token_file import read_token
+from dwd.wire.admin import registry
+from dwd.wire.admin.command import AuditClass
+from dwd.wire.admin.protocol import AuditRecord, Progress
+from dwd.wire.admin.reports import FsckReport
+from dwd.wire.otlp import parse_endpoint
+
+_log = logging.getLogger("dwd.daemon")
+_TOLD_AFTER_S = 5.0  # long enough to discover the bricks of other nodes
+_TOLD_EVERY_S = 5.0
+_YOUNG_OBJECTS_MAX = 8000  # GC threshold; Python's default of 700 keeps rescanning in-flight requests
+
+
+def serve(options: ServeOptions) -> int:
+    """Run the daemon until it is asked to stop, and return the exit code.
+
+    Raises:
+        BadConfig: this Python build lacks `os.memfd_create`.
+    """
+    if not hasattr(os, "memfd_create"):
+        raise BadConfig(
+            f"{sys.executable} was built against a C library without memfd_create, as conda builds are; install "
+            "dwfs with your distribution's Python"
+        )
+    start_logging(options.log_format or "console")
+    keep_freed_memory()
+    try:
+        trio.run(_serve, options)
+    except BaseExceptionGroup as group:
+        raise _single(group) from group
+    return 0
+
+
+def offline_fsck(options: ServeOptions, request: registry.FsckRequest, show: Callable[[Progress], None]) -> FsckReport:
+    """Run fsck in this process on a volume whose daemon is not running.
+
+    Raises:
+        BadConfig: the data directory contains no volume.
+        Unreachable: the cluster has no leader.
+        Refusal, Fault: the volume cannot be opened.
+    """
+    if find_volume(options.data, options.brick_paths) is None:
+        raise BadConfig(f"data directory {options.data} contains no volume; specify another directory with --data")
+    shown: list[Progress] = []
+
+    def show_and_note(progress: Progress) -> None:
+        shown[:] = [progress]
+        show(progress)
+
+    async def check() -> FsckReport:
+        async with (
+            open_node(options, existing=True) as node,
+            trio.open_nursery() as nursery,
+        ):
+            nursery.start_soon(node.run_for_fsck)
+            fsck, patience = node.answering.fsck, Patience(node.peering.stalled)
+            report = await patience.perform(
+                lambda: fsck.run(show_and_note, read_bytes=not request.metadata_only), lambda: tuple(shown)
+            )
+            nursery.cancel_scope.cancel()
+        return report
+
+    try:
+        return trio.run(check)
+    except BaseExceptionGroup as group:
+        raise _single(group) from group
+
+
+def read_identity(data: Path) -> VolumeIdentity | None:
+    """Return the identity of the volume in a data directory, or None if it has none. Raises Fault, Refusal."""
+    return data_dir.read_identity(data) if data.is_dir() else None
+
+
+def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the first `DwError` in the group, or the group itself if it contains anything else (a bug)."""
+    known = group.subgroup(DwError)
+    other = group.split(DwError)[1]
+    if known is None or other is not None:
+        return group
+    first: BaseException = known
+    while isinstance(first, BaseExceptionGroup):
+        first = first.exceptions[0]
+    return first
+
+
+async def _serve(options: ServeOptions) -> None:
+    async with open_node(options, existing=options.existing) as node, AsyncExitStack() as stack:
+        gc.freeze()  # startup objects are permanent, so exclude them from garbage collection
+        gc.set_threshold(_YOUNG_OBJECTS_MAX)
+        stop = trio.Event()
+        # Install the signal handlers before opening the sockets, so a client that sees the daemon running can stop it
+        # cleanly.
+        signals = stack.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
+        folder = options.data
+        admin = await stack.enter_async_context(open_listener(folder, ADMIN_SOCKET, options.admin_group))
+        mounts = await stack.enter_async_context(open_listener(folder, MOUNT_SOCKET))
+        gateway = AdminGateway(
+            served(node.answering, stop.set),
+            owner_uid=os.geteuid(),
+            peer_of=peer_of,
+            audit=_audit,
+            wall_clock_ns=SystemClock().now_ns,
+            patience=Patience(node.peering.stalled),
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node.run)
+            nursery.start_soon(gateway.run, admin)
+            if node.peering.is_witness:
+                nursery.start_soon(refuse_mounts, mounts, folder)
+            else:
+                nursery.start_soon(serve_mounts, mounts, node.mount_services)
+            nursery.start_soon(_watch_signals, signals, stop)
+            _log.info("serving volume %s from %s", node.identity.volume.hex(), folder)
+            nursery.start_soon(_tell_problems, node)
+            nursery.start_soon(_give_back_memory)
+            if options.trace_endpoint is not None:
+                from dwd.monitoring.io.otlp_http import send_spans  # noqa: PLC0415  # most daemons run without tracing
+
+                nursery.start_soon(node.tracing.run, partial(send_spans, parse_endpoint(options.trace_endpoint)))
+            await nursery.start(_observe, node, options)
+            systemd.notify("READY=1")
+            await stop.wait()
+            systemd.notify("STOPPING=1")
+            node.answering.administration.stopping = True
+            _log.info("stopping")
+            await node.step_down()
+            nursery.cancel_scope.cancel()
+
+
+async def _observe(
+    node: Node, options: ServeOptions, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """Serve metrics and the web dashboard. A failure is logged and does not stop file service."""
+    if options.metrics_listen == NOWHERE:
+        task_status.started()
+        return
+    administration = node.answering.administration
+    try:
+        token = None if options.metrics_token_file is None else read_token(options.metrics_token_file)
+        securing = await trio.to_thread.run_sync(_securing, node, options) if options.metrics_tls else None
+        async with open_http_listener(options.data, options.metrics_listen, securing) as listener:
+            at = f"{'http' if securing is None else 'https'}://{listener.address.text}"
+            dashboard = _dashboard(node) if listener.address.is_loopback and securing is None else None
+            observation = Observation(
+                node.answering.measuring.readings,
+                lambda: tuple(unready(administration)),
+                listener.address.is_loopback and securing is None,
+                token,
+                dashboard,
+            )
+            administration.metrics_at = f"{at}{METRICS_PATH}"
+            administration.ui_at = "" if dashboard is None else f"{at}{ROOT}"
+            task_status.started()
+            await serve_http(listener, observation.answer, {LOGIN_PATH})
+    except DwError as failure:
+        administration.metrics_problem = str(failure)
+        _log.warning("cannot serve metrics: %s", failure)
+        task_status.started()
+
+
+def _securing(node: Node, options: ServeOptions) -> Securing:
+    """Set up mutual TLS. Blocks. Raises BadConfig or CorruptIdentity if this node has no certificates."""
+    from dwd.security.pki.metrics_tls import MetricsTls  # noqa: PLC0415  # loads the cryptography library
+
+    return MetricsTls(options.data, node.identity.volume, SystemClock()).secure
+
+
+def _dashboard(node: Node) -> Dashboard:
+    name = f"dwfs-{node.identity.volume.hex()[:8]}-{node.identity.node}"
+    return Dashboard(node.answering.overview.report, node.answering.logins, name)
+
+
+async def _tell_problems(node: Node) -> None:
+    """Log health problems as they appear and clear, including those present at startup.
+
+    A cluster member starts logging them only once it can serve.
+    """
+    await node.mounts.loaded.wait()
+    if not node.consensus.alone:
+        await trio.sleep(_TOLD_AFTER_S)
+    while True:
+        come, gone = node.answering.health.news()
+        for symptom in come:
+            _log.warning("%s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
+        for symptom in gone:
+            _log.info("resolved: %s", symptom.unnamed or symptom.text, extra={FIELDS: {"code": symptom.code.name}})
+        await next_beat(_TOLD_EVERY_S)  # aligned with the periodic health check
+
+
+async def _give_back_memory() -> None:
+    while True:
+        await next_beat(GIVE_BACK_S)
+        give_back_freed_memory()
+
+
+async def _watch_signals(signals: AsyncIterator[int], stop: trio.Event) -> None:
+    async for _ in signals:
+        stop.set()
+
+
+def _audit(record: AuditRecord) -> None:
+    if record.audit is not AuditClass.NONE:
+        fields = {name: getattr(record, name) for name in ("verb", "uid", "pid", "outcome", "audit")}
+        _log.info(
+            "audit %s by uid %d pid %d: %s (%s)",
+            *(record.verb, record.uid, record.pid, record.outcome, record.audit),
+            extra={FIELDS: fields, NEVER_DROPPED: True},
+        )

@@ -1,0 +1,389 @@
+"""Daemon configuration, merged into one immutable value.
+
+The command line overrides DATA/dwd.toml, which overrides the defaults. All values are validated here. An unknown key is
+rejected with an error that names the key and the file.
+"""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar
+
+import attrs
+import msgspec
+
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.host.durable_files import read_small, replace_file
+from dwd.model.cluster import EVERYWHERE, Area, parse_address, parse_area
+from dwd.model.errors import BadConfig
+from dwd.model.escaping import shown_name
+from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
+from dwd.model.protection import Protection, parse_protection
+from dwd.model.region import LagTarget
+from dwd.model.snapshot_policy import SnapshotPolicy
+from dwd.model.tiers import Availability, Choices, Policy, Tier, choose_policy, parse_availability, parse_tier
+from dwd.model.topology import Level
+from dwd.model.units import MIB
+from dwd.wire.messages import TracingWanted
+from dwd.wire.otlp import parse_endpoint
+
+CONFIG_NAME: Final = "dwd.toml"
+CONFIG_BYTES_MAX: Final = 1 << 20  # larger files are rejected
+DATA_VARIABLE: Final = "DWFS_DATA"
+SNAPSHOT_SETTING_MAX: Final = 1_000_000_000
+HOUR_S: Final = 3600.0
+NOWHERE: Final = "off"
+LogFormatName: TypeAlias = Literal["console", "json"]
+_MEASURE_S: Final = 5.0
+METRICS_INTERVAL_S: Final = (0.5, 3600.0)
+_TRACE_SLOW_MS: Final = 1000.0
+TRACE_SLOW_MS: Final = (1.0, 3_600_000.0)
+_LAG_S_MAX: Final = 7 * 24 * HOUR_S
+
+
+@attrs.frozen
+class ServeOptions:
+    """The daemon's startup options. None means the volume's existing value, or the default for a new volume."""
+
+    data: Path
+    bricks: int | None = None  # number of brick directories in the data directory
+    brick_paths: tuple[Path, ...] = ()  # or explicit brick directories
+    protection: str | None = None
+    metadata_mirrors: int | None = None  # number of mirrors, even if they share a device
+    tier: Tier | None = None  # supplies defaults for unset options
+    availability: Availability | None = None
+    failure_domain: Level | None = None
+    scrub_days: int | None = None
+    snapshot_entries: int | None = None  # in a cluster: snapshot thresholds, which keep the log short
+    snapshot_mib: int | None = None
+    snapshot_hours: int | None = None
+    lead_in: Area = EVERYWHERE  # in a cluster: preferred location of the leader
+    existing: bool = False  # never create a volume; fail unless one exists or can be restored
+    strict: bool = True  # bricks or protection were given for this start, so an existing volume must match
+    admin_group: str | None = None  # group with read-only access to the admin socket
+    metrics_listen: str | None = None  # HOST:PORT or NOWHERE; None selects a loopback port
+    metrics_token_file: Path | None = None  # token that clients must present when not on loopback
+    metrics_tls: bool = False  # or require a client certificate from the cluster CA
+    metrics_interval_s: float | None = None  # how often mounts report their metrics
+    log_format: LogFormatName | None = None
+    trace_endpoint: str | None = None  # where spans are exported; None disables tracing
+    trace_rate: float | None = None  # fraction of operations sampled
+    trace_slow_ms: float | None = None  # operations this slow are always traced
+    region_lag_target_s: float | None = None  # target for replicating every change to remote regions
+    region_lag_bounded: bool = False  # block changes while the lag target is missed
+    region_stale_reads_s: float | None = None  # refuse reads if the last update from the primary region is older
+
+    def settings(self) -> dict[str, str]:
+        """Return the explicitly set options as strings."""
+        texts = {
+            "bricks": None if self.bricks is None else str(self.bricks),
+            "brick_paths": ", ".join(shown_name(os.fsencode(path)) for path in self.brick_paths) or None,
+            "protection": self.protection,
+            "metadata_mirrors": None if self.metadata_mirrors is None else str(self.metadata_mirrors),
+            "tier": self.tier,
+            "availability": self.availability,
+            "failure_domain": self.failure_domain,
+            "scrub_days": None if self.scrub_days is None else str(self.scrub_days),
+            "snapshot_entries": None if self.snapshot_entries is None else str(self.snapshot_entries),
+            "snapshot_mib": None if self.snapshot_mib is None else str(self.snapshot_mib),
+            "snapshot_hours": None if self.snapshot_hours is None else str(self.snapshot_hours),
+            "lead_in": "/".join(self.lead_in.labels) or None,
+            "admin_group": self.admin_group,
+            "metrics_listen": self.metrics_listen,
+            "metrics_token_file": None if self.metrics_token_file is None else str(self.metrics_token_file),
+            "metrics_tls": "true" if self.metrics_tls else None,
+            "log_format": self.log_format,
+            "trace_endpoint": self.trace_endpoint,
+            "trace_rate": None if self.trace_rate is None else f"{self.trace_rate:g}",
+            "trace_slow_ms": None if self.trace_slow_ms is None else f"{self.trace_slow_ms:g}",
+            "region_lag_target_s": None if self.region_lag_target_s is None else f"{self.region_lag_target_s:g}",
+            "region_lag_bounded": "true" if self.region_lag_bounded else None,
+            "region_stale_reads_s": None if self.region_stale_reads_s is None else f"{self.region_stale_reads_s:g}",
+            "metrics_interval_s": None if self.metrics_interval_s is None else f"{self.metrics_interval_s:g}",
+        }
+        return {name: text for name, text in texts.items() if text is not None}
+
+    @property
+    def snapshot_policy(self) -> SnapshotPolicy:
+        """The policy for taking metadata snapshots. Raises BadConfig."""
+        default = SnapshotPolicy()
+        entries, mib, hours = self.snapshot_entries, self.snapshot_mib, self.snapshot_hours
+        for name, value in (("snapshot_entries", entries), ("snapshot_mib", mib), ("snapshot_hours", hours)):
+            if value is not None and not 1 <= value <= SNAPSHOT_SETTING_MAX:
+                raise BadConfig(f"{name} = {value}: must be between 1 and {SNAPSHOT_SETTING_MAX}")
+        return SnapshotPolicy(
+            default.entries if entries is None else entries,
+            default.bytes if mib is None else mib * MIB,
+            default.age_s if hours is None else hours * HOUR_S,
+        )
+
+    @property
+    def measure_s(self) -> float:
+        """The interval in seconds at which mounts report their metrics."""
+        return _MEASURE_S if self.metrics_interval_s is None else self.metrics_interval_s
+
+    @property
+    def lag_target(self) -> LagTarget:
+        """The replication lag target for remote regions."""
+        return LagTarget(
+            self.region_lag_target_s or LagTarget().seconds, self.region_lag_bounded, self.region_stale_reads_s
+        )
+
+    @property
+    def tracing(self) -> TracingWanted | None:
+        """The tracing settings, or None if no endpoint is configured."""
+        if self.trace_endpoint is None:
+            return None
+        slow_ms = _TRACE_SLOW_MS if self.trace_slow_ms is None else self.trace_slow_ms
+        return TracingWanted(self.trace_rate or 0.0, slow_ms / 1000)
+
+    @property
+    def policy(self) -> Policy:
+        """The effective policy: explicit settings, with tier defaults for the rest. Raises BadConfig."""
+        return choose_policy(
+            self.tier or Tier.INDIVIDUAL,
+            self.availability,
+            protection=None if self.protection is None else parse_protection(self.protection),
+            level=self.failure_domain,
+            scrub_days=self.scrub_days,
+            metadata_mirrors=self.metadata_mirrors or None,
+        )
+
+    @property
+    def cluster_level(self) -> Level:
+        """The failure domain level in a cluster: at least NODE, unless BRICK was configured explicitly."""
+        level = self.policy.level
+        return Level.NODE if level is Level.BRICK and self.failure_domain is None else level
+
+    @property
+    def choices(self) -> Choices:
+        """The settings that a joining node inherits."""
+        return Choices(self.tier, self.availability, self.failure_domain)
+
+    def unmet(self, made: Protection) -> str:
+        """Return a warning if the configured protection or tier differs from the volume's, otherwise ""."""
+        wanted = self.policy.protection
+        if wanted == made or (self.protection is None and self.tier is None):
+            return ""
+        who = "the configuration" if self.protection is not None else f"tier {self.tier}"
+        return (
+            f"{who} specifies {wanted.name}, but the volume was created with {made.name} and keeps it: run `dwd "
+            f'protect / {wanted.name}` to convert its files, or set protection = "{made.name}" in {CONFIG_NAME} '
+            "to silence this warning"
+        )
+
+
+class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The schema of DATA/dwd.toml. Paths are relative to the data directory."""
+
+    bricks: int | None = None
+    brick_paths: tuple[str, ...] = ()
+    protection: str | None = None
+    metadata_mirrors: int | None = None
+    tier: str | None = None
+    availability: str | None = None
+    failure_domain: Level | None = None
+    scrub_days: int | None = None
+    snapshot_entries: int | None = None
+    snapshot_mib: int | None = None
+    snapshot_hours: int | None = None
+    lead_in: str | None = None
+    admin_group: str | None = None
+    metrics_listen: str | None = None
+    metrics_token_file: str | None = None
+    metrics_tls: bool = False
+    metrics_interval_s: float | None = None
+    log_format: LogFormatName | None = None
+    trace_endpoint: str | None = None
+    trace_rate: float | None = None
+    trace_slow_ms: float | None = None
+    region_lag_target_s: Annotated[float, msgspec.Meta(ge=1, le=_LAG_S_MAX)] | None = None
+    region_lag_bounded: bool = False
+    region_stale_reads_s: Annotated[float, msgspec.Meta(ge=1, le=_LAG_S_MAX)] | None = None
+
+
+def default_data() -> Path:
+    """Return the default data directory."""
+    named = os.environ.get(DATA_VARIABLE)
+    return Path(named) if named else Path.home() / ".local/share/dwfs"
+
+
+def read_config(data: Path) -> ConfigFile:
+    """Read a data directory's configuration file. A missing file is treated as empty.
+
+    Raises:
+        BadConfig: the file cannot be read, or contains an invalid key or value.
+    """
+    path = data / CONFIG_NAME
+    try:
+        with path.open("rb") as file:
+            raw = file.read(CONFIG_BYTES_MAX + 1)
+    except (FileNotFoundError, NotADirectoryError):
+        return ConfigFile()
+    except OSError as error:
+        raise BadConfig(f"{path}: cannot be read: {error.strerror}") from error
+    if len(raw) > CONFIG_BYTES_MAX:
+        raise BadConfig(f"{path}: larger than {CONFIG_BYTES_MAX} bytes")
+    try:
+        return msgspec.toml.decode(raw, type=ConfigFile)
+    except (*UNDECODABLE, ValueError) as error:  # a number with thousands of digits raises a plain ValueError
+        raise BadConfig(f"{path}: {error}") from error
+
+
+def keep_choices(options: ServeOptions) -> None:
+    """Save the options chosen for a new volume or node to its configuration file, for later starts.
+
+    Raises:
+        BadConfig: the file cannot be read or written.
+    """
+    path, file = options.data / CONFIG_NAME, read_config(options.data)
+    instead = None if options.tier is None or options.protection is None else options.policy.protection.name
+    chosen = {
+        "tier": options.tier,
+        "availability": options.availability,
+        "failure_domain": options.failure_domain,
+        "protection": instead,
+    }
+    lines = "".join(f'{key} = "{value}"\n' for key, value in chosen.items() if value and getattr(file, key) is None)
+    if not lines:
+        return
+    try:
+        replace_file(path, lines.encode() + (read_small(path) if path.exists() else b""))
+    except OSError as error:
+        raise BadConfig(f"{path}: cannot save the tier and availability: {error.strerror}") from error
+
+
+def with_config(given: ServeOptions) -> ServeOptions:
+    """Fill in unset options from the configuration file and validate the result.
+
+    Raises:
+        BadConfig: a setting is invalid; the message names the setting and its source.
+    """
+    data = given.data.absolute()
+    path = data / CONFIG_NAME
+    file = read_config(data)
+    check_settings(str(path), file.bricks, bool(file.brick_paths), file.protection)
+    check_mirrors(str(path), file.metadata_mirrors)
+    check_settings("command line", given.bricks, bool(given.brick_paths), given.protection)
+    check_mirrors("command line", given.metadata_mirrors)
+    bricks_given = given.bricks is not None or bool(given.brick_paths)
+    options = ServeOptions(
+        data=data,
+        bricks=given.bricks if bricks_given else file.bricks,
+        brick_paths=tuple(
+            brick.absolute() for brick in (given.brick_paths if bricks_given else _below(data, file.brick_paths))
+        ),
+        protection=given.protection or file.protection,
+        existing=given.existing,
+        strict=bricks_given or given.protection is not None,
+        metadata_mirrors=file.metadata_mirrors if given.metadata_mirrors is None else given.metadata_mirrors,
+        tier=given.tier or _read(path, parse_tier, file.tier),
+        availability=given.availability or _read(path, parse_availability, file.availability),
+        failure_domain=given.failure_domain or file.failure_domain,
+        scrub_days=file.scrub_days if given.scrub_days is None else given.scrub_days,
+        snapshot_entries=file.snapshot_entries,
+        snapshot_mib=file.snapshot_mib,
+        snapshot_hours=file.snapshot_hours,
+        lead_in=_read(path, parse_area, file.lead_in) or EVERYWHERE,
+        admin_group=given.admin_group or file.admin_group,
+        metrics_listen=given.metrics_listen or file.metrics_listen,
+        metrics_token_file=None if file.metrics_token_file is None else data / file.metrics_token_file,
+        metrics_tls=file.metrics_tls,
+        metrics_interval_s=file.metrics_interval_s,
+        log_format=given.log_format or file.log_format,
+        trace_endpoint=file.trace_endpoint,
+        trace_rate=file.trace_rate,
+        trace_slow_ms=file.trace_slow_ms,
+        region_lag_target_s=file.region_lag_target_s,
+        region_lag_bounded=file.region_lag_bounded,
+        region_stale_reads_s=file.region_stale_reads_s,
+    )
+    _check_policy(path, options)
+    _check_metrics(path, options)
+    _check_tracing(path, options)
+    return options
+
+
+_Word = TypeVar("_Word")
+
+
+def _read(path: Path, parse: Callable[[str], _Word], text: str | None) -> _Word | None:
+    try:
+        return None if text is None else parse(text)
+    except BadConfig as error:
+        raise BadConfig(f"{path}: {error}") from error
+
+
+def _check_policy(path: Path, options: ServeOptions) -> None:
+    try:
+        _ = options.policy, options.snapshot_policy
+    except BadConfig as error:
+        raise BadConfig(f"{path} or command line: {error}") from error
+
+
+def _check_metrics(path: Path, options: ServeOptions) -> None:
+    """Validate the metrics settings. Raises BadConfig."""
+    least, most = METRICS_INTERVAL_S
+    if not least <= options.measure_s <= most:
+        raise BadConfig(f"{path}: metrics_interval_s = {options.measure_s:g}: must be between {least:g} and {most:g}")
+    listen = options.metrics_listen
+    if listen is None or listen == NOWHERE:
+        return
+    try:
+        address = parse_address(listen)
+    except BadConfig as error:
+        raise BadConfig(
+            f"{path} or command line: metrics_listen: {error}; use {NOWHERE!r} to disable metrics"
+        ) from error
+    if not address.is_loopback and options.metrics_token_file is None and not options.metrics_tls:
+        raise BadConfig(
+            f"{path}: metrics_listen = {listen} is reachable from other machines; also set metrics_token_file or "
+            "metrics_tls = true"
+        )
+
+
+def _check_tracing(path: Path, options: ServeOptions) -> None:
+    """Validate the tracing settings. Raises BadConfig."""
+    least, most = TRACE_SLOW_MS
+    for name, value, low, high in (
+        ("trace_rate", options.trace_rate, 0.0, 1.0),
+        ("trace_slow_ms", options.trace_slow_ms, least, most),
+    ):
+        if value is None:
+            continue
+        if options.trace_endpoint is None:
+            raise BadConfig(f"{path}: {name} = {value:g} requires trace_endpoint to be set")
+        if not low <= value <= high:
+            raise BadConfig(f"{path}: {name} = {value:g}: must be between {low:g} and {high:g}")
+    if options.trace_endpoint is not None:
+        try:
+            parse_endpoint(options.trace_endpoint)
+        except BadConfig as error:
+            raise BadConfig(f"{path}: trace_endpoint: {error}") from error
+
+
+def check_settings(where: str, bricks: int | None, has_paths: bool, protection: str | None) -> None:  # noqa: FBT001
+    """Validate the brick and protection settings, individually and in combination.
+
+    Raises:
+        BadConfig: the settings are invalid.
+    """
+    if bricks is not None and has_paths:
+        raise BadConfig(f"{where}: specify either a brick count or brick paths, not both")
+    if bricks is not None and not 1 <= bricks <= BRICKS_MADE_MAX:
+        raise BadConfig(f"{where}: bricks = {bricks}: must be between 1 and {BRICKS_MADE_MAX}")
+    if protection is not None:
+        try:
+            parse_protection(protection)
+        except BadConfig as error:
+            raise BadConfig(f"{where}: {error}") from error
+
+
+def check_mirrors(where: str, mirrors: int | None) -> None:
+    """Validate the number of metadata mirrors. Raises BadConfig."""
+    if mirrors is not None and not 0 <= mirrors <= SHARDS_MAX:
+        raise BadConfig(f"{where}: metadata mirrors = {mirrors}: must be between 0 and {SHARDS_MAX}")
+
+
+def _below(folder: Path, paths: tuple[str, ...]) -> tuple[Path, ...]:
+    return tuple(folder / path for path in paths)

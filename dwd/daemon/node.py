@@ -1,0 +1,147 @@
+"""Opening a node: its data directory, volume and services.
+
+open_node() builds the components in dependency order and tears them down on exit.
+"""
+
+import logging
+import secrets
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+
+import msgspec
+import trio
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.io.directory import BrickDirectory
+from dwd.bricks.io.locations import BrickPlaces
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.consensus.consensus import Consensus
+from dwd.consensus.replicas import LEASE_NS, Replicas
+from dwd.daemon.config import ServeOptions, keep_choices
+from dwd.daemon.create_volume import check_same, make_bricks, open_bricks, plan_volume
+from dwd.daemon.peering import Peering
+from dwd.daemon.wiring import Ground, Node, connect
+from dwd.host.data_dir import DataFolder
+from dwd.host.version import program_version
+from dwd.host.wall_clock import BootClock, SystemClock
+from dwd.metastore.discovery import Found, find_volume
+from dwd.metastore.diverged_file import check_not_diverged, mark_diverged
+from dwd.metastore.high_water_mark import ReachFile
+from dwd.metastore.loader import OpenMetadata, open_metadata
+from dwd.metastore.snapshot_files import SnapshotFiles
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.model.cluster import FIRST_NODE
+from dwd.model.errors import CorruptStore
+from dwd.model.ids import BrickId
+from dwd.monitoring.io.source_index import rows_fingerprint
+from dwd.raft.node import Group, RaftNode
+from dwd.raft.quorum import Voters
+from dwd.runtime.tracing import Tracing
+from dwd.statemachine.schema.state import State
+
+_log = logging.getLogger("dwd.daemon")
+_STOP_S_MAX = 20.0
+
+
+@asynccontextmanager
+async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIterator[Node]:
+    """Open the volume in a data directory, creating one if there is none and `existing` is false.
+
+    Raises:
+        Refusal, Fault: the volume cannot be opened; existing data is unchanged.
+    """
+    # Validate before writing anything, including the lock file.
+    found = find_volume(options.data, options.brick_paths)
+    if found is None and existing:
+        raise CorruptStore(f"{options.data} contains no volume")
+    planned = None if found else _planned(options)
+    async with AsyncExitStack() as stack:
+        folder = DataFolder.open(options.data)
+        stack.callback(folder.close)
+        check_not_diverged(folder.path)
+        found = find_volume(options.data, options.brick_paths) or _begun(folder, planned, options)
+        identity = found.identity
+        if found.held is not None and options.strict:
+            check_same(identity, folder, options.bricks, options.brick_paths, options.protection)
+        if not identity.made:
+            make_bricks(folder, identity)
+            folder.store.parent.mkdir(mode=0o700, exist_ok=True)
+            if not folder.store.exists():
+                SqliteStore.create(folder.store, identity.volume)
+        elif found.held not in {None, identity}:
+            _log.warning(
+                "bricks of volume %s have changed paths; each was identified by its superblock", identity.volume.hex()
+            )
+            folder.put_identity(identity)
+        bricks = open_bricks(folder, identity)
+        for brick in bricks.values():
+            stack.callback(brick.close)
+        opened = stack.enter_context(open_metadata(folder, found, options.metadata_mirrors))
+        if found.held != identity:
+            opened.mirrors.identity_changed(identity)
+        made = msgspec.structs.replace(identity, made=True)
+        node = await _build(folder, made, bricks, opened, options)
+        stack.callback(node.bricks.close)
+        if found.held not in {None, identity}:
+            node.mounts.notices.append(
+                "bricks have changed paths and were identified by their superblocks; see `dwd brick ls`"
+            )
+        if not identity.made:
+            folder.put_identity(made)
+            opened.mirrors.identity_changed(made)
+        yield node
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + _STOP_S_MAX):
+            await node.consensus.flush()
+
+
+def _begun(folder: DataFolder, planned: VolumeIdentity | None, options: ServeOptions) -> Found:
+    """Begin creating a new volume. Raises CorruptStore if an existing volume has just disappeared."""
+    if planned is None:
+        raise CorruptStore(f"the volume in {folder.path} disappeared while it was being opened")
+    keep_choices(options)
+    folder.put_identity(planned)
+    return Found(planned, None, None, planned)
+
+
+def _planned(options: ServeOptions) -> VolumeIdentity:
+    tier = None if options.tier is None else options.policy.protection
+    return plan_volume(options.data, options.bricks, options.brick_paths, options.protection, tier)
+
+
+async def _build(
+    folder: DataFolder,
+    identity: VolumeIdentity,
+    here: Mapping[BrickId, BrickDirectory],
+    opened: OpenMetadata,
+    options: ServeOptions,
+) -> Node:
+    """Replay the log onto the state store and connect the services."""
+    store, recovery, policy = opened.store, opened.recovery, options.policy
+    made_with = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE else None
+    peering = Peering(folder.path, identity, SystemClock())
+    patience = 0 if peering.stands_in(options.lead_in) else 1
+    group = Group(identity.node, made_with, witness=peering.is_witness, patience=patience, lease_ns=LEASE_NS)
+    raft = RaftNode(group, recovery, store.applied_index, secrets.randbelow)
+    state = State(store)
+    shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
+    reach = ReachFile(folder.reach)
+    others, version = peering.others, f"{program_version()} {rows_fingerprint()}"
+    replicas = Replicas(others, others, BootClock(), shelf, options.snapshot_policy, reach=reach, version=version)
+    consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
+    consensus.hashes.mark = partial(mark_diverged, folder.path)
+    consensus.start()
+    level = options.cluster_level if peering.is_member else policy.level
+    places = BrickPlaces(folder, identity, opened.mirrors.identity_changed, witness=group.witness)
+    bricks = Bricks(level, identity.node)
+    ground = Ground(
+        *(folder, places, here, bricks, opened, options, peering, consensus),
+        options.measure_s,
+        Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
+        options.lag_target,
+        options.lead_in,
+    )
+    node = connect(ground, state)
+    if consensus.alone:
+        await node.beginning.perform(in_cluster=peering.is_member)
+    return node

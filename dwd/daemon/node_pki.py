@@ -1,0 +1,114 @@
+"""A node's part in CA rotation: its CA files, its certificate and its connections."""
+
+from collections.abc import Awaitable, Callable, Iterable
+
+import attrs
+import trio
+
+from dwd.bricks.io.remote_brick import BrickLines
+from dwd.cluster.rotation_plan import Step
+from dwd.gateways.peer.server import PeerGateway
+from dwd.model.errors import NodesAway, NotLeader
+from dwd.model.ids import NodeId, VolumeId
+from dwd.net.peer_links import PeerLinks
+from dwd.ports import WallClock
+from dwd.security.pki import certificates
+from dwd.security.pki.ca_files import Issuer
+from dwd.security.pki.certificates import Authority
+from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.credentials import Credentials
+from dwd.statemachine.cluster.ca import is_rotating
+from dwd.statemachine.schema.state import State
+from dwd.wire.peer_messages import AuthorityStanding, TakeAuthority
+
+
+@attrs.define(eq=False)
+class NodeAuthority:
+    """The implementation of the `OwnAuthority` port."""
+
+    _volume: VolumeId
+    _clock: WallClock
+    _state: State
+    _folder: ClusterFolder
+    _credentials: Credentials
+    _issuer: Issuer
+    _links: PeerLinks
+    _lines: Callable[[], Iterable[BrickLines]]
+    _leader: Callable[[], NodeId]
+    _renew: Callable[[], Awaitable[None]]  # renews this node's certificate from the signing CA
+    gateway: PeerGateway | None = None  # set once the node is listening
+    _writing: trio.Lock = attrs.field(factory=trio.Lock)
+
+    def fingerprint(self, certificate: bytes) -> bytes:
+        """Return the fingerprint of a CA certificate. Raises CorruptIdentity."""
+        return certificates.fingerprint(certificate)
+
+    async def standing(self) -> AuthorityStanding:
+        """Return this node's CA status. Raises CorruptIdentity."""
+        current = self._links.are_current and all(lines.are_current for lines in self._lines())
+        async with self._writing:
+            return await trio.to_thread.run_sync(lambda: self._folder.authorities.standing(current=current))
+
+    async def make(self) -> tuple[bytes, bytes]:
+        """Create and store a new CA, and return its certificate and key (PEM). Raises StoreFailed."""
+        made = certificates.make_authority(self._volume, self._clock.now_ns())
+        await self._keep(made)
+        return made.certificate, made.key
+
+    async def keep(self, sender: NodeId, request: TakeAuthority) -> None:
+        """Store a CA created by another node.
+
+        Raises:
+            NotLeader: the sender is not the known leader, and the leader may have created another CA since.
+            BadRequest: the CA is invalid.
+            NodesAway: this node is in the middle of a rotation to a different CA.
+            StoreFailed: the CA cannot be stored.
+        """
+        if sender != self._leader():
+            raise NotLeader(f"node {sender} is not the leader known to the receiving node")
+        offered = Authority(request.certificate, request.key)
+        certificates.check_authority(offered, self._volume)
+        record = self._state.authority()
+        if record is not None and is_rotating(self._state) and record.new != offered.certificate:
+            raise NodesAway("a rotation to a different certificate authority is in progress")
+        await self._keep(offered)
+
+    async def _keep(self, authority: Authority) -> None:
+        async with self._writing:
+            await trio.to_thread.run_sync(self._folder.authorities.offer, authority)
+
+    async def key_of(self, certificate: bytes) -> bytes:
+        """Return the key (PEM) of a CA, or b"" if this node does not have it. Raises CorruptIdentity."""
+        async with self._writing:
+            found = await trio.to_thread.run_sync(self._folder.authorities.find, certificate)
+        return b"" if found is None else found.key
+
+    async def do(self, step: Step, certificate: bytes) -> None:
+        """Perform one step of the rotation to a CA. Raises DwError if the step cannot be done now."""
+        if step is Step.SHOW_NEW:
+            await self._renew()
+            self._renew_links()
+            return
+        async with self._writing:
+            await trio.to_thread.run_sync(self._change_files, step, certificate)
+            self._credentials.reload()
+            self._issuer.reload()
+        if step is Step.TAKE_NEW_ONLY:
+            if self.gateway is not None:
+                self.gateway.hang_up_distrusted()
+            self._renew_links()
+
+    def _change_files(self, step: Step, certificate: bytes) -> None:
+        files = self._folder.authorities
+        if step is Step.TAKE_BOTH:
+            files.trust([*files.trusted(), certificate])
+        elif step is Step.SIGN_WITH_NEW:
+            files.sign_with(certificate)
+        else:
+            files.trust_only(certificate)
+
+    def _renew_links(self) -> None:
+        """Reconnect to peers, because existing connections still use the old certificate."""
+        self._links.renew()
+        for lines in self._lines():
+            lines.renew()

@@ -1,0 +1,41 @@
+"""Local services used by the peer RPC layer."""
+
+from collections.abc import Awaitable, Callable
+
+import attrs
+
+from dwd.consensus.consensus import Consensus
+from dwd.files.orphans import Orphanage
+from dwd.files.reaper import Reaper
+from dwd.gateways.peer.geo import RegionServices
+from dwd.maintenance.damage_reports import DamageReports
+from dwd.metadata.metadata import Metadata
+from dwd.model.ids import BrickId
+from dwd.ports import Brick
+from dwd.runtime.tracing import Tracing
+from dwd.statemachine.schema.state import State
+from dwd.wire.peer_messages import JoinAccepted, JoinRequest
+from dwd.wire.region_messages import JoinRegion, RegionAccepted
+
+
+@attrs.frozen
+class Ours:
+    """The local services that peers call, or that call peers."""
+
+    consensus: Consensus
+    metadata: Metadata
+    reaper: Reaper
+    orphans: Orphanage
+    damage: DamageReports
+    find_brick: Callable[[BrickId], Brick | None]  # local bricks only
+    join: Callable[[JoinRequest], Awaitable[JoinAccepted]]
+    join_region: Callable[[JoinRegion], Awaitable[RegionAccepted]]
+    region_services: RegionServices
+    admin: Callable[[str, bytes], Awaitable[bytes]]
+    begun: Callable[[], Awaitable[None]]  # called when the running node becomes a cluster member
+    tracing: Tracing
+
+    @property
+    def state(self) -> State:
+        """The replicated metadata state."""
+        return self.metadata.state

@@ -1,0 +1,300 @@
+"""Wiring of a cluster member: its peer listener, connections, certificate and routing to the leader."""
+
+import logging
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from dwd.bricks.io.remote_brick import BrickLines, open_remote_brick
+from dwd.cluster.ca_sync import AuthorityFollowing
+from dwd.cluster.clock_skew import ClockWatch
+from dwd.codec.node_settings import NodeSettings
+from dwd.daemon.node_pki import NodeAuthority
+from dwd.daemon.peer_services import Ours
+from dwd.daemon.remote_calls import OtherRegions, Others
+from dwd.gateways.peer.bricks import BrickServing
+from dwd.gateways.peer.calls import CallServices
+from dwd.gateways.peer.server import PeerGateway, PeerServices
+from dwd.geo.io.region_links import RegionLinks
+from dwd.maintenance.damage_reports import Shard
+from dwd.metadata.forwarding import PeerForwarding, log_forwarded
+from dwd.metadata.routing import Router
+from dwd.model.cluster import Labels, parse_address
+from dwd.model.errors import BadRequest, CorruptIdentity, DwError, NotLeader
+from dwd.model.ids import InodeNumber, NodeId, VolumeId
+from dwd.net.free_port import free_address, own_name
+from dwd.net.peer_links import PeerLinks
+from dwd.net.peer_listener import open_peer_listener
+from dwd.ports import Brick, CertificateIssuer, WallClock
+from dwd.security.pki.certificates import each_of
+from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.records import BrickRecord, RegionRecord
+from dwd.wire.peer_messages import Renewed, RenewRequest
+
+_log = logging.getLogger("dwd.daemon")
+_ANSWER_S_MAX: Final = 5.0
+_RENEWAL_LOOK_S: Final = 3600.0
+
+
+def make_side(data: Path, volume: VolumeId, node: NodeId, clock: WallClock, listen: str | None) -> None:
+    """Convert a standalone node into the first node of a cluster. Blocks.
+
+    Raises:
+        DataBusy, BadConfig: the node cannot listen on that address.
+        StoreFailed: the cluster settings cannot be written.
+    """
+    address, here = free_address(listen), Labels()
+    settings = NodeSettings(own_name(node), address, address, here.region, here.zone, here.rack, witness=False)
+    ClusterFolder(data).begin(volume, node, settings, clock)
+
+
+class PeerSide:
+    """The peer networking components of a cluster member."""
+
+    def __init__(
+        self,
+        folder: ClusterFolder,
+        volume: VolumeId,
+        clock: WallClock,
+        ours: Ours,
+        others: Others,
+        regions: OtherRegions,
+    ) -> None:
+        """Load the cluster directory. Raises CorruptIdentity, FormatTooNew or NotTrusted if it is unusable."""
+        self._folder = folder
+        self._clock = clock
+        self._volume = volume
+        self._ours = ours
+        self._others = others
+        self._credentials = folder.credentials()
+        self._node = self._credentials.node
+        self._issuer = folder.issuer(volume, clock)
+        self._addresses = folder.addresses()
+        self._lines: dict[NodeId, BrickLines] = {}
+        self._news = trio.Event()
+        self._renewing = trio.Lock()
+        self._gateway: PeerGateway | None = None  # set once the node is listening
+        self._links = PeerLinks(self._credentials, ours.consensus.unreachable)
+        self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, ours.state))
+        forwarding = PeerForwarding(others, ours.metadata.early)
+        self._router = Router(ours.consensus, forwarding, ours.metadata.log, ours.metadata.recalled)
+        self.clock_watch: Final = ClockWatch(clock)
+        self.settings: Final = folder.settings()
+        self.own_authority: Final = NodeAuthority(
+            volume,
+            clock,
+            ours.state,
+            folder,
+            self._credentials,
+            self._issuer,
+            self._links,
+            lambda: tuple(self._lines.values()),
+            lambda: ours.consensus.leader,
+            self._renew_now,
+        )
+        self.following: Final = AuthorityFollowing(ours.metadata, self.own_authority)
+        self.listening = trio.Event()
+        others.links = self._links
+        regions.links = self._region_links
+        ours.metadata.route(self._router)
+        ours.consensus.on_applied.append(self._router.applied)
+        ours.consensus.on_applied.append(self.clock_watch.applied)
+        ours.consensus.on_replaced.append(self._router.send_again)
+        self.nodes_changed()
+        self.regions_changed()
+
+    async def run(self) -> None:
+        """Serve peers until canceled. Raises DataBusy or BadConfig if the node cannot listen."""
+        address = parse_address(self.settings.listen)
+        async with (
+            open_peer_listener(address.host, address.port, self._credentials) as listener,
+            trio.open_nursery() as nursery,
+        ):
+            gateway = PeerGateway(self._services())
+            self.own_authority.gateway = self._gateway = gateway
+            nursery.start_soon(gateway.serve, listener)
+            nursery.start_soon(self._links.run)
+            nursery.start_soon(self._region_links.run)
+            nursery.start_soon(self._router.run)
+            nursery.start_soon(self._follow_the_lead)
+            nursery.start_soon(self._follow_addresses, gateway)
+            nursery.start_soon(self._renew)
+            nursery.start_soon(self.following.run)
+            _log.info("node %d is listening for peers at %s", self._node, self.settings.listen)
+            self.listening.set()
+
+    def _services(self) -> PeerServices:
+        ours = self._ours
+        consensus = ours.consensus
+        return PeerServices(
+            volume=self._volume,
+            node=self._node,
+            is_member=self._is_member,
+            is_known=self._is_known,
+            appeared=self._links.wake,
+            hear=consensus.receive,
+            join=ours.join,
+            join_region=ours.join_region,
+            regions=ours.region_services,
+            issuer=self.issuer,
+            calls=CallServices(
+                forward=lambda node, request: log_forwarded(ours.metadata, consensus, node, request),
+                end_turn=consensus.pump,
+                let_go=self._let_go_by,
+                found_damaged=self._found_damaged,
+                snapshot_chunk=consensus.snapshots.chunk,
+                state_hash=lambda end: consensus.hashes.answer(end, consensus.applied),
+                judge_state=consensus.hashes.judged,
+                admin=ours.admin,
+                tracing=ours.tracing,
+                authority_standing=self.own_authority.standing,
+                take_authority=self.own_authority.keep,
+                when_written=consensus.own_log.when_written,
+            ),
+            bricks=BrickServing(self._volume, ours.find_brick, ours.tracing),
+        )
+
+    @property
+    def oldest_s(self) -> float:
+        """The age in seconds of this node's oldest operation that has no outcome yet."""
+        return self._router.oldest_s
+
+    @property
+    def issuer(self) -> CertificateIssuer:
+        """The cluster's CA. A witness does not have its key."""
+        return self._issuer
+
+    @property
+    def authorities(self) -> bytes:
+        """The certificates (PEM) of all CAs that this node trusts."""
+        return self._credentials.authority
+
+    def regions_changed(self) -> None:
+        """Update the trusted CAs and the connections of remote regions after the region table changes."""
+        self._region_links.end_those_to_removed()
+        others = [one for one in region_rows.regions(self._ours.state) if one.is_present and one.authority]
+        self._credentials.trust_regions({one.volume: one.authority for one in others if _can_be_read(one)})
+        if self._gateway is not None:
+            self._gateway.hang_up_distrusted()
+
+    def _is_member(self, node: NodeId) -> bool:
+        """Return whether to accept Raft messages from a node that has a valid certificate.
+
+        A node with no record yet is accepted. Otherwise a node that is far behind would reject a leader that joined
+        later, and would never catch up.
+        """
+        record = self._ours.state.find_node(node)
+        return record is None or record.is_present
+
+    def _is_known(self, node: NodeId) -> bool:
+        """Return whether a node may make calls and access local bricks, which requires its record.
+
+        The record is logged before the node's certificate is issued, so a legitimate node succeeds on a retry. A node
+        that stays unknown has a certificate that predates a restore from backup, or one made with a stolen key. Until
+        this node has its own record it has only just joined and knows no other nodes, so it rejects none.
+        """
+        state = self._ours.state
+        return state.find_node(node) is not None or state.find_node(self._node) is None
+
+    def _let_go_by(self, node: NodeId, numbers: Sequence[InodeNumber]) -> None:
+        if not self._ours.consensus.leads:
+            raise NotLeader(f"node {self._node} is not the leader")
+        self._ours.reaper.let_go(node, numbers)
+
+    def _found_damaged(self, shards: Sequence[Shard]) -> None:
+        if not self._ours.consensus.leads:
+            raise NotLeader(f"node {self._node} is not the leader")
+        self._ours.damage.heard(shards)
+
+    async def _follow_the_lead(self) -> None:
+        """Resend pending requests and notifications whenever the leader changes."""
+        standing = self._ours.consensus.standing
+        last = None
+        while True:
+            changed, lead = standing.changed, (standing.now.leader, standing.now.term, standing.leads)
+            if lead != last:
+                last = lead
+                self._router.look()
+                self._ours.orphans.tell_again()
+            await changed.wait()
+
+    async def _follow_addresses(self, gateway: PeerGateway) -> None:
+        while True:
+            news = self._news
+            removed = {node.id for node in self._ours.state.nodes() if not node.is_present}
+            self._addresses = {node: address for node, address in self._addresses.items() if node not in removed}
+            self._links.set_addresses(self._addresses)
+            for node in removed & gateway.connected:
+                gateway.hang_up(node)
+            await trio.to_thread.run_sync(self._folder.put_addresses, dict(self._addresses))
+            await news.wait()
+
+    def nodes_changed(self) -> None:
+        """Update the peer addresses after the node table changes."""
+        self._addresses |= {node.id: node.address for node in self._ours.state.nodes() if node.is_present}
+        self._news.set()
+        self._news = trio.Event()
+
+    async def _renew(self) -> None:
+        """Renew this node's certificate when a third of its lifetime remains."""
+        while True:
+            try:
+                request = await trio.to_thread.run_sync(self._folder.renewal_request, self._clock)
+                if request is not None:
+                    await self._until_one_issues()
+                    await self._renew_with(request)
+            except DwError as failure:
+                _log.warning("cannot renew this node's certificate yet: %s", failure)
+            await trio.sleep(_RENEWAL_LOOK_S)
+
+    async def _until_one_issues(self) -> None:
+        """Wait until a certificate can be issued, since the next renewal check is an hour away.
+
+        A witness must ask the leader, and does not know the leader at startup.
+        """
+        if not self._issuer.ca_key:
+            consensus = self._ours.consensus
+            await consensus.standing.until(lambda: consensus.leader not in {NodeId(0), self._node})
+
+    async def _renew_now(self) -> None:
+        """Renew the certificate from the current signing CA, regardless of its expiry. Raises DwError."""
+        await self._renew_with(await trio.to_thread.run_sync(self._folder.new_request))
+
+    async def _renew_with(self, request: bytes) -> None:
+        """Renew under a lock, so that a certificate from the old CA cannot replace one from the new CA."""
+        async with self._renewing:
+            await trio.to_thread.run_sync(self._folder.renew, await self._issue(request))
+            self._credentials.reload()
+
+    async def _issue(self, request: bytes) -> bytes:
+        if self._issuer.ca_key:
+            return self._issuer.issue(self._node, request)
+        reply, _ = await self._others.ask(self._ours.consensus.leader, RenewRequest(request), _ANSWER_S_MAX)
+        if not isinstance(reply, Renewed):
+            raise BadRequest(f"expected a certificate in the reply, but got {type(reply).__name__}")
+        return reply.certificate
+
+    def open_brick(self, record: BrickRecord) -> Brick:
+        """Open a brick on another node. Blocks. Raises BrickFault or a Refusal."""
+        lines = self._lines.get(record.node)
+        if lines is None:
+            made = BrickLines(self._credentials, record.node, partial(self._address_of, record.node))
+            lines = self._lines.setdefault(record.node, made)
+        return open_remote_brick(lines, record.id, record.uuid)
+
+    def _address_of(self, node: NodeId) -> str | None:
+        return self._addresses.get(node)
+
+
+def _can_be_read(region: RegionRecord) -> bool:
+    """Return whether a region's CA certificates parse. Bad remote data must not crash this daemon."""
+    try:
+        each_of(region.authority)
+    except CorruptIdentity as fault:
+        _log.warning("rejecting region %s because its CA certificate cannot be read: %s", region.name, fault)
+        return False
+    return True

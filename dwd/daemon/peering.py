@@ -1,0 +1,303 @@
+"""A node's interface to its peers, whether or not it has any.
+
+A standalone node does not use it until another node is to join. It then starts listening, permanently. The code for
+that (dwd.daemon.peer_wiring and the cryptography library) is imported only at that point.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from dwd.cluster.ports import OwnAuthority
+from dwd.codec.join_token import JoinToken
+from dwd.codec.node_settings import NodeSettings
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.consensus.consensus import Consensus
+from dwd.daemon.peer_services import Ours
+from dwd.daemon.remote_calls import OtherRegions, Others
+from dwd.model.cluster import Area
+from dwd.model.errors import BadRequest, BrickFault, DwError, NotAMember, NotLeader
+from dwd.model.ids import InodeNumber, NodeId, SegmentId, ShardIndex
+from dwd.ports import Brick, CertificateIssuer, WallClock
+from dwd.runtime.stall_timeout import STALLED_S
+from dwd.statemachine.schema.records import BrickRecord
+from dwd.wire import health
+from dwd.wire.health import HealthCode, Symptom
+from dwd.wire.peer_messages import FoundDamaged, LetGo
+from dwd.wire.region_messages import JoinRegion, RegionAccepted
+
+if TYPE_CHECKING:
+    from dwd.daemon.peer_wiring import PeerSide
+
+_FOLDER: Final = "cluster"
+_TOLD_S_MAX: Final = 5.0
+_ELECTION_S_MAX: Final = 3.0
+
+
+class Peering:
+    """The peer interface of one node."""
+
+    def __init__(self, data: Path, identity: VolumeIdentity, clock: WallClock) -> None:
+        """Create the interface for the node whose data directory is `data`."""
+        self._data = data
+        self._volume = identity.volume
+        self._node = identity.node
+        self._clock = clock
+        self._ours: Ours | None = None
+        self._bound_at = 0.0  # trio's clock
+        self._side: PeerSide | None = None
+        self._beginning = trio.Lock()
+        self._begun = trio.Event()
+        self.others = Others()
+        self.regions = OtherRegions()
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this node belongs to a cluster, even a single-node one."""
+        return self._side is not None or (self._data / _FOLDER).is_dir()
+
+    def stands_in(self, area: Area) -> bool:
+        """Return whether this node is in `area`; a standalone node always is.
+
+        Raises CorruptIdentity, FormatTooNew.
+        """
+        settings = self._read_settings()
+        return settings is None or area.holds(settings.region, settings.zone, settings.rack)
+
+    @property
+    def is_witness(self) -> bool:
+        """Whether this node joined as a witness. Raises CorruptIdentity, FormatTooNew."""
+        settings = self.settings or self._read_settings()
+        return settings is not None and settings.witness
+
+    def _read_settings(self) -> NodeSettings | None:
+        if not self.is_member:
+            return None
+        from dwd.security.pki.cluster_dir import ClusterFolder  # noqa: PLC0415 - see above
+
+        return ClusterFolder(self._data).settings()
+
+    def bind(self, ours: Ours) -> None:
+        """Register the local services that peers use. A cluster member can reach its peers afterward.
+
+        Raises:
+            CorruptIdentity, FormatTooNew, NotTrusted: the cluster directory is unusable.
+        """
+        self._ours = ours
+        self._bound_at = trio.current_time()
+        if self.is_member:
+            self._open(ours)
+
+    def _open(self, ours: Ours) -> "PeerSide":
+        from dwd.daemon.peer_wiring import PeerSide  # noqa: PLC0415
+        from dwd.security.pki.cluster_dir import ClusterFolder  # noqa: PLC0415 - see above
+
+        self._side = PeerSide(ClusterFolder(self._data), self._volume, self._clock, ours, self.others, self.regions)
+        self._begun.set()
+        return self._side
+
+    async def run(self) -> None:
+        """Wait until this node is a cluster member, then serve peers until canceled."""
+        await self._begun.wait()
+        if self._side is not None:
+            await self._side.run()
+
+    # -- The Listening port --
+
+    @property
+    def settings(self) -> NodeSettings | None:
+        """This node's name, addresses and location, or None if it is standalone."""
+        return None if self._side is None else self._side.settings
+
+    @property
+    def address(self) -> str | None:
+        """The address advertised to peers, or None if this node is not listening."""
+        return None if self._side is None else self._side.settings.address
+
+    @property
+    def issuer(self) -> CertificateIssuer:
+        """The cluster's CA. Raises BadRequest if this node is not in a cluster."""
+        if self._side is None:
+            raise BadRequest(f"node {self._node} is not a cluster member")
+        return self._side.issuer
+
+    @property
+    def authorities(self) -> bytes:
+        """The certificates (PEM) of the trusted CAs; empty if this node is not in a cluster."""
+        return b"" if self._side is None else self._side.authorities
+
+    @property
+    def own_authority(self) -> OwnAuthority:
+        """This node's CA rotation interface. Raises BadRequest if this node is not in a cluster."""
+        if self._side is None:
+            raise BadRequest(f"node {self._node} is not a cluster member")
+        return self._side.own_authority
+
+    async def begin(self, listen: str | None) -> str:
+        """Start listening for peers, permanently, so that other nodes can join. Return the advertised address.
+
+        Raises:
+            BadConfig, DataBusy: the node cannot listen on that address.
+            StoreFailed: the cluster settings cannot be written.
+        """
+        async with self._beginning:
+            if self._side is None and self._ours is not None:
+                from dwd.daemon.peer_wiring import make_side  # noqa: PLC0415 - see above
+
+                await trio.to_thread.run_sync(make_side, self._data, self._volume, self._node, self._clock, listen)
+                await self._open(self._ours).listening.wait()
+                await self._ours.begun()
+            return self.address or ""
+
+    # -- Calls to peers --
+
+    def is_heard(self, node: NodeId) -> bool:
+        """Return whether a node is connected. Always true for this node."""
+        return node == self._node or (self.others.links is not None and node in self.others.links.connected())
+
+    def _leader(self) -> NodeId:
+        """Return the leader's id. Raises NotLeader if the leader is unknown or is this node."""
+        leader = 0 if self._ours is None else self._ours.consensus.leader
+        if leader in {0, self._node}:
+            raise NotLeader("the cluster currently has no known leader; see `dwd node ls`")
+        return NodeId(leader)
+
+    async def let_go(self, numbers: Sequence[InodeNumber]) -> None:
+        """Notify the leader that no mount on this node has these inodes open. Raises DwError."""
+        if self._ours is not None and self._ours.consensus.leads:
+            self._ours.reaper.let_go(self._node, numbers)
+        else:
+            await self.others.ask(self._leader(), LetGo(tuple(numbers)), _TOLD_S_MAX)
+
+    async def tell_damage(self, shards: Sequence[tuple[SegmentId, ShardIndex]]) -> None:
+        """Report unreadable shards to the leader. Raises DwError."""
+        await self.others.ask(self._leader(), FoundDamaged(tuple(shards)), _TOLD_S_MAX)
+
+    async def ask(self, verb: str, arguments: bytes) -> bytes:
+        """Forward an admin command to the leader and return the encoded report.
+
+        Raises DwError, including NotLeader if leadership changes before the reply.
+        """
+        leader = self._leader()
+        answers: list[bytes] = []
+        failures: list[DwError] = []
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._when_it_leads_no_more, leader, nursery.cancel_scope.cancel)
+            try:
+                answers.append(await self.others.answer_of(leader, verb, arguments))
+            except DwError as failure:
+                failures.append(failure)
+            nursery.cancel_scope.cancel()
+        if failures:
+            raise failures[0]
+        if not answers:
+            raise NotLeader(f"node {leader} lost leadership before it replied")
+        return answers[0]
+
+    async def _when_it_leads_no_more(self, leader: NodeId, then: Callable[[], None]) -> None:
+        """Call `then` once another node is leader. A hung leader keeps its connections until they time out."""
+        if self._ours is not None:
+            consensus = self._ours.consensus
+            await consensus.standing.until(lambda: consensus.leader not in {NodeId(0), leader})
+            then()
+
+    async def ask_to_enter(self, token: JoinToken, request: JoinRegion) -> RegionAccepted:
+        """Ask the region that issued a token to admit this region to its group."""
+        from dwd.net.join_client import ask_to_enter  # noqa: PLC0415 - see above
+
+        return await trio.to_thread.run_sync(ask_to_enter, token, request)
+
+    def open_brick(self, record: BrickRecord) -> Brick:
+        """Open a brick on another node. Blocks. Raises BrickFault or a Refusal."""
+        if self._side is None:
+            raise BrickFault(f"brick {record.id} is on node {record.node}, but this node has no peer connections")
+        return self._side.open_brick(record)
+
+    def nodes_changed(self) -> None:
+        """Handle a change to the node table."""
+        if self._side is not None:
+            self._side.nodes_changed()
+
+    def regions_changed(self) -> None:
+        """Handle a change to the region table."""
+        if self._side is not None:
+            self._side.regions_changed()
+
+    def authority_changed(self) -> None:
+        """Handle a change to the cluster's CA record."""
+        if self._side is not None:
+            self._side.following.changed()
+
+    def stalled(self) -> str:
+        """Return why the cluster is making no progress, or "" if it is making progress or is idle."""
+        if self._ours is None or self._side is None or self._ours.consensus.alone:
+            return ""
+        consensus = self._ours.consensus
+        silent_s, oldest_s = consensus.standing.leaderless_s, self._side.oldest_s
+        if max(silent_s, oldest_s) < STALLED_S:
+            return ""
+        if silent_s < STALLED_S:
+            what = f"a request to the leader, node {consensus.leader}, has been pending for {oldest_s:.0f} s"
+        else:
+            ever = "since this node started" if silent_s == float("inf") else f"for {silent_s:.0f} s"
+            what = f"the cluster has had no leader {ever}, so no change can be committed"
+        links = self.others.links
+        states = () if links is None else links.states().values()
+        away = [state.problem for state in states if state.problem]
+        lost = self._recovering(consensus)
+        return "; ".join((what, *away, *lost, "bring the offline nodes back online (see `dwd node ls`)"))
+
+    def symptoms(self) -> Sequence[Symptom]:
+        """Return the current cluster health problems."""
+        if self._ours is None or self._ours.consensus.alone:
+            return ()
+        consensus, links = self._ours.consensus, self.others.links
+        away = () if links is None else links.states().items()
+        if any(isinstance(state.refusal, NotAMember) for _, state in away):
+            text = "this node was removed from the cluster and no longer serves requests; see `dwd join`"
+            return (Symptom(health.NODE_REMOVED, f"node {self._node}", text),)
+        silent = (
+            "no known leader: a majority of nodes are down, unreachable or have lost part of their logs "
+            f"({health.NODE_RECOVERING.name}); changes are blocked"
+        )
+        return (
+            *((Symptom(health.NO_LEADER, "cluster", silent),) if self._lacks_leader(consensus) else ()),
+            *self._said(health.NODE_RECOVERING, self._recovering(consensus)),
+            *(self._unreachable(node, state.problem) for node, state in away if state.problem),
+            *self._said(health.CLOCK_SKEW, () if self._side is None else self._side.clock_watch.problems()),
+            *self._said(health.REPLICAS_DIFFER, consensus.hashes.problems),
+            *self._said(health.SNAPSHOT_FAILED, consensus.snapshots.problems),
+        )
+
+    def _lacks_leader(self, consensus: Consensus) -> bool:
+        """Return whether there has been no leader for longer than an election takes, counting from startup."""
+        up_s = trio.current_time() - self._bound_at
+        return not consensus.leader and min(up_s, consensus.standing.leaderless_s) > _ELECTION_S_MAX
+
+    def _unreachable(self, node: NodeId, problem: str) -> Symptom:
+        """Build the symptom for an unreachable node. `problem` starts with the node's id and address."""
+        record = None if self._ours is None else self._ours.state.find_node(node)
+        name = "" if record is None else f" ({record.name})"
+        why = problem.removeprefix(f"node {node} ")
+        return Symptom(health.NODE_UNREACHABLE, f"node {node}", f"node {node}{name} is unreachable: {why}")
+
+    def _recovering(self, consensus: Consensus) -> Iterator[str]:
+        if not consensus.recovering:
+            return
+        lost = (
+            f"the log of node {self._node} was damaged and may have lost entries that other nodes rely on: it will "
+            "not vote"
+        )
+        if consensus.leader:
+            yield f"{lost} until it has recovered them from the leader, node {consensus.leader}"
+        else:
+            yield (
+                f"{lost}, and there is no leader to recover them from; no leader can be elected while a majority "
+                "of voters are offline or have lost part of their logs, because the lost entries may have been "
+                "the last copy"
+            )
+
+    def _said(self, code: HealthCode, texts: Iterable[str]) -> Iterator[Symptom]:
+        return (Symptom(code, f"node {self._node}", text) for text in texts)

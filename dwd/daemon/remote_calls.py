@@ -1,0 +1,104 @@
+"""Calls to peers (`Outbox`, `ReplicaCalls`, `PeerCalls`) and regions (`RegionCalls`), with or without links."""
+
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from dwd.model.errors import BadRequest, DwError, Unreachable
+from dwd.model.ids import LogIndex, NodeId
+from dwd.model.region import RegionId
+from dwd.raft.types import Message
+from dwd.wire.peer_messages import (
+    AdminAnswer,
+    AdminCall,
+    AskStateHash,
+    FetchSnapshot,
+    JudgedState,
+    PeerDone,
+    PeerReply,
+    PeerRequest,
+    SnapshotPiece,
+    StateHash,
+    hash_parts,
+)
+from dwd.wire.region_messages import RegionRequest
+
+if TYPE_CHECKING:  # these import the cryptography library, which a standalone node does not load
+    from dwd.geo.io.region_links import RegionLinks
+    from dwd.net.peer_links import PeerLinks
+
+_ANSWER_S_MAX: Final = 5.0
+_PIECE_S_MAX: Final = 20.0
+_VERB_S_MAX: Final = 120.0
+
+_Reply = TypeVar("_Reply", bound=PeerReply)
+
+
+class Others:
+    """Calls to the other nodes of the cluster. `links` is None until this node has listened for peers."""
+
+    def __init__(self) -> None:
+        self.links: PeerLinks | None = None
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """Send Raft messages."""
+        if self.links is not None:
+            self.links.send(messages)
+
+    def call(
+        self, node: NodeId, request: PeerRequest, done: Callable[[PeerReply | DwError, bytes], None], timeout_s: float
+    ) -> None:
+        """Send a request without waiting. `done` gets the reply and payload, the peer's error, or Unreachable."""
+        if self.links is None:
+            done(Unreachable(f"node {node}: this node has no peer connections"), b"")
+        else:
+            self.links.call(node, request, done, timeout_s)
+
+    async def ask(self, node: NodeId, request: PeerRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
+        """Send a request and return the reply and its payload. Raises the errors that call() reports."""
+        if self.links is None:
+            raise Unreachable(f"node {node}: this node has no peer connections")
+        return await self.links.ask(node, request, timeout_s)
+
+    async def _ask(
+        self, node: NodeId, request: PeerRequest, kind: type[_Reply], timeout_s: float = _ANSWER_S_MAX
+    ) -> tuple[_Reply, bytes]:
+        reply, payload = await self.ask(node, request, timeout_s)
+        if not isinstance(reply, kind):
+            raise BadRequest(
+                f"node {node} sent an unexpected reply to {type(request).__name__}: {type(reply).__name__}"
+            )
+        return reply, payload
+
+    async def snapshot_chunk(self, node: NodeId, snapshot: bytes, offset: int) -> bytes:
+        """Fetch a chunk of a snapshot, starting at `offset`. The result is empty at the end."""
+        return (await self._ask(node, FetchSnapshot(snapshot, offset), SnapshotPiece, _PIECE_S_MAX))[1]
+
+    async def state_hash(self, node: NodeId, end: LogIndex) -> bytes | None:
+        """Fetch a replica's state hash for the log window that ends at `end`.
+
+        The result is empty if the replica does not know the hash, and None if it has not reached `end` yet.
+        """
+        reply, _ = await self._ask(node, AskStateHash(end), StateHash)
+        return None if reply.to_come else reply.digest + reply.rows
+
+    async def tell_state_hash(self, node: NodeId, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
+        """Send a replica the majority's hash for a window and the diverged nodes, which then shut down."""
+        outcomes, rows = hash_parts(digest)
+        await self._ask(node, JudgedState(end, outcomes, tuple(odd), rows), PeerDone)
+
+    async def answer_of(self, node: NodeId, verb: str, arguments: bytes) -> bytes:
+        """Run an admin command on another node and return its encoded response."""
+        return (await self._ask(node, AdminCall(verb, arguments), AdminAnswer, _VERB_S_MAX))[0].report
+
+
+class OtherRegions:
+    """The `RegionCalls` implementation. `links` is None until this node has listened for peers."""
+
+    def __init__(self) -> None:
+        self.links: RegionLinks | None = None
+
+    async def ask(self, region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
+        """Send a request to any node of a region and return the reply and its payload."""
+        if self.links is None:
+            raise Unreachable(f"region {region}: this node has no connections to other regions")
+        return await self.links.ask(region, request, timeout_s)

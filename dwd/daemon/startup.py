@@ -1,0 +1,138 @@
+"""Node startup: create the volume, begin an epoch, register bricks and load earlier mount sessions.
+
+A standalone node does this while it is being opened. A member of a multi-node cluster needs a leader, so it runs
+startup as a task and mounts wait for it.
+"""
+
+import os
+import secrets
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.io.directory import BrickDirectory, open_brick
+from dwd.bricks.io.locations import BrickPlaces
+from dwd.codec.volume_identity import BrickPlace
+from dwd.files.mounts import Mounts
+from dwd.files.space import SpaceKeeper
+from dwd.metadata.cas_retry import change_record, put
+from dwd.metadata.metadata import Metadata
+from dwd.model.cluster import FIRST_NODE
+from dwd.model.ids import BrickId, LogIndex, SessionId
+from dwd.model.invariants import invariant
+from dwd.model.topology import Standing, default_domain
+from dwd.statemachine.schema.commands import MakeVolume, PutBrick
+from dwd.statemachine.schema.records import BrickRecord
+
+_SEED_BITS: Final = 63
+_SESSION_BYTES: Final = 16
+_ROOT_MODE: Final = 0o755
+
+
+@attrs.define(eq=False)
+class Beginning:
+    """The startup sequence for one run of the daemon."""
+
+    metadata: Metadata
+    places: BrickPlaces
+    bricks: Bricks
+    here: Mapping[BrickId, BrickDirectory]  # open bricks; unattached ones still need registering
+    mounts: Mounts
+    space: SpaceKeeper
+    announce: Callable[[], Awaitable[None]]  # publishes this node's own record
+
+    async def perform(self, *, in_cluster: bool) -> None:
+        """Run startup and return when this node can serve. In a cluster this requires a leader."""
+        node = self.places.identity.node
+        if in_cluster:
+            await self._open_session()
+        if not self.metadata.state.exists:
+            invariant(node == FIRST_NODE, "K5", "a joined node must have the cluster's existing state")
+            seed = secrets.randbits(_SEED_BITS)
+            await self.metadata.perform(MakeVolume(seed, os.geteuid(), os.getegid(), _ROOT_MODE))
+        if in_cluster:
+            await self.announce()
+        await self.metadata.begin_epoch(node)
+        await self.metadata.barrier()  # an epoch must never be reused, even after a power failure
+        for place in self.places.identity.bricks:
+            await self._register(place)
+        await self.settle_domains()
+        self.attach()
+        await self.space.measure()
+        self.mounts.load()
+
+    async def enter_cluster(self) -> None:
+        """Open a session and publish this node's record after the running node becomes a cluster member."""
+        await self._open_session()
+        await self.announce()
+
+    async def _open_session(self) -> None:
+        session = SessionId(secrets.token_bytes(_SESSION_BYTES))
+        await self.metadata.open_session(session, self.places.identity.node)
+
+    def attach(self) -> None:
+        """Add this node's registered bricks to the brick set, whether or not they could be opened."""
+        known = self.bricks.records()
+        for place in self.places.identity.bricks:
+            record = self.metadata.state.find_brick(place.id)
+            if record is None or record.standing is Standing.REMOVED or place.id in known:
+                continue
+            self._attach(place.id, record)
+
+    def _attach(self, number: BrickId, record: BrickRecord) -> None:
+        identity, path, brick = self.places.identity, self.places.path(number), self.here.get(number)
+        reopen = partial(open_brick, path, identity.volume, number)
+        if brick is not None and record.uuid in {b"", brick.uuid}:
+            self.bricks.attach(brick, record, reopen)
+        else:
+            what = (
+                "could not be opened at startup"
+                if brick is None
+                else "has this brick's id but is not the registered directory"
+            )
+            self.bricks.expect(record, reopen, f"{path} {what}")
+
+    async def _register(self, place: BrickPlace) -> None:
+        """Create a brick's record the first time the brick is opened."""
+        await change_record(self.metadata, lambda: self._registration(place.id))
+        record = self.metadata.state.find_brick(place.id)
+        invariant(record is not None, "K1", place)
+        if record is None or record.standing is Standing.REMOVED:  # left by a crash during removal
+            await trio.to_thread.run_sync(self.places.drop_place, place.id)
+
+    def _registration(self, number: BrickId) -> PutBrick | None:
+        """Return the command that completes a brick's record, if needed. Never changes its admin state."""
+        brick = self.here.get(number)
+        uuid = b"" if brick is None else brick.uuid
+        known = self.metadata.state.find_brick(number)
+        if known is None:
+            place = (self.places.identity.node, 1.0, Standing.ACTIVE, self._domain())
+            return PutBrick(number, uuid, *place, "", LogIndex(0))
+        if known.uuid or not uuid or known.standing is Standing.REMOVED:
+            return None
+        return put(replace(known, uuid=uuid))
+
+    def _domain(self) -> str:
+        """Return this node's failure domain: from its record, or the default if it has none (standalone)."""
+        node = self.places.identity.node
+        record = self.metadata.state.find_node(node)
+        return default_domain(node).text if record is None else record.domain.text
+
+    async def settle_domains(self) -> None:
+        """Move bricks that have the default failure domain into their node's current domain."""
+        for one in list(self.metadata.state.bricks()):
+            await change_record(self.metadata, partial(self._settlement, one.id))
+
+    def _settlement(self, number: BrickId) -> PutBrick | None:
+        """Return the command that gives a brick its node's domain, or None if it is explicit or already correct."""
+        node, domain = self.places.identity.node, self._domain()
+        unsaid = default_domain(node).text
+        one = self.metadata.state.find_brick(number)
+        if one is None or one.node != node or one.standing is Standing.REMOVED or one.domain != unsaid:
+            return None
+        return None if domain == unsaid else put(replace(one, domain=domain))

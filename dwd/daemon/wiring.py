@@ -1,0 +1,454 @@
+"""Wiring of a node's services.
+
+Drivers are connected to services only here and in dwd.daemon.node, dwd.daemon.startup and dwd.daemon.peer_wiring.
+"""
+
+import os
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+
+import attrs
+import trio
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.ejector import Ejector
+from dwd.bricks.io.directory import BrickDirectory, open_brick
+from dwd.bricks.io.free_space import room_of
+from dwd.bricks.io.locations import BrickPlaces
+from dwd.bricks.roster import BrickRoster
+from dwd.cluster.ca_rotation import Rotating
+from dwd.cluster.cluster import Cluster
+from dwd.cluster.membership import Membership
+from dwd.cluster.node_operations import NodeOperations
+from dwd.cluster.offline_sessions import AwaySessions
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.consensus.consensus import Consensus
+from dwd.consensus.role import Part
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.geo_wiring import Abroad, connect_regions
+from dwd.daemon.operator_files import budget_file, mute_file
+from dwd.daemon.peer_services import Ours
+from dwd.daemon.peering import Peering
+from dwd.daemon.startup import Beginning
+from dwd.files.apply_events import Watching
+from dwd.files.mount_metrics import MountMeasures
+from dwd.files.mounts import Mounts
+from dwd.files.orphans import Orphanage
+from dwd.files.reader import FileReader
+from dwd.files.reaper import Reaper
+from dwd.files.space import SpaceKeeper
+from dwd.files.writer import Eventually, FileWriter
+from dwd.gateways.admin.cluster import ClusterServices
+from dwd.gateways.admin.handlers import Answering, served_to_nodes
+from dwd.gateways.mount.services import MountServices
+from dwd.gateways.web.logins import Logins
+from dwd.geo.io.unshipped_store import KeptFiles
+from dwd.host.data_dir import DataFolder
+from dwd.host.version import program_version
+from dwd.host.wall_clock import FileClock, SystemClock
+from dwd.maintenance import eta
+from dwd.maintenance.brick_operations import BrickOperations
+from dwd.maintenance.brick_registry import BrickRegister
+from dwd.maintenance.brick_replacement import BrickReplacing
+from dwd.maintenance.compaction import Repacker
+from dwd.maintenance.conversion import Converter
+from dwd.maintenance.convert_mixed import Refitter
+from dwd.maintenance.damage_reports import DamageReports
+from dwd.maintenance.fsck import Fsck
+from dwd.maintenance.gc import GarbageCollector
+from dwd.maintenance.healing import Healer
+from dwd.maintenance.mirroring import Mirroring
+from dwd.maintenance.placement_reports import Questions
+from dwd.maintenance.protection import Protecting
+from dwd.maintenance.read_levels import ReadLeveling
+from dwd.maintenance.rebalance import Mover
+from dwd.maintenance.scrub import DAY_S, Scrubber
+from dwd.maintenance.segment_locks import Claims
+from dwd.maintenance.shard_migration import Rehousing
+from dwd.maintenance.throttle import Pacer
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.read_consistency import Freshness
+from dwd.metadata.read_views import Snapshots
+from dwd.metastore.loader import OpenMetadata
+from dwd.metastore.sqlite_snapshot import open_snapshot
+from dwd.model.cluster import Area
+from dwd.model.ids import BrickId
+from dwd.model.region import LagTarget
+from dwd.monitoring.collector import Measuring
+from dwd.monitoring.health import Health
+from dwd.monitoring.health_scan import every_symptom
+from dwd.monitoring.history import History
+from dwd.monitoring.overview import Overview
+from dwd.monitoring.status import Administration, NodeFacts
+from dwd.monitoring.symptoms import lost_mirror_symptoms
+from dwd.net.unix_listener import peer_of
+from dwd.ports import Brick
+from dwd.runtime.tracing import Tracing
+from dwd.segments.segments import Segments
+from dwd.statemachine.schema.state import State
+
+_CATCH_UP_S = 0.05  # delay before a follower retries a read for which its state may be stale
+
+
+@attrs.frozen
+class Ground:
+    """The open resources and settings on which the services are built."""
+
+    folder: DataFolder
+    places: BrickPlaces
+    here: Mapping[BrickId, BrickDirectory]  # open bricks
+    bricks: Bricks
+    opened: OpenMetadata
+    options: ServeOptions
+    peering: Peering
+    consensus: Consensus
+    measure_s: float  # how often a mount reports its metrics
+    tracing: Tracing
+    lag_target: LagTarget
+    lead_in: Area
+
+    @property
+    def identity(self) -> VolumeIdentity:
+        """The identity of the volume and this node."""
+        return self.places.identity
+
+    @property
+    def part(self) -> Part:
+        """This node's role in its Raft group."""
+        return Part(self.identity.node, lambda: self.consensus.leads, lambda: self.consensus.alone)
+
+
+@attrs.frozen
+class Node:
+    """The services of an open volume."""
+
+    identity: VolumeIdentity
+    consensus: Consensus
+    bricks: Bricks
+    mounts: Mounts
+    garbage: GarbageCollector
+    orphans: Orphanage
+    damage: DamageReports
+    space: SpaceKeeper
+    mirroring: Mirroring
+    leading: Sequence[Callable[[], Awaitable[None]]]  # tasks that run only on the leader
+    step_down: Callable[[], Awaitable[None]]  # called before shutdown
+    peering: Peering
+    abroad: Abroad
+    beginning: Beginning
+    mount_services: MountServices
+    answering: Answering
+    tracing: Tracing
+
+    async def run(self) -> None:
+        """Run all background tasks. The first failure cancels the rest."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.run_for_fsck)
+            for service in (self.mirroring, self.space, self.answering.health, self.answering.overview, self.abroad):
+                nursery.start_soon(service.run)
+            nursery.start_soon(self.consensus.standing.while_leading, self._lead)
+
+    async def run_for_fsck(self) -> None:
+        """Run only the tasks needed to inspect the volume."""
+        async with trio.open_nursery() as nursery:
+            for service in (self.consensus, self.bricks, self.orphans, self.damage, self.mounts, self.peering):
+                nursery.start_soon(service.run)
+            nursery.start_soon(self._sweep)
+            if not self.mounts.loaded.is_set():
+                nursery.start_soon(partial(self.beginning.perform, in_cluster=True))
+
+    async def _sweep(self) -> None:
+        """Run garbage sweeps, once everything logged by earlier runs of this node has been applied."""
+        await self.mounts.loaded.wait()
+        await self.garbage.run_sweeps()
+
+    async def _lead(self) -> None:
+        """Run the leader-only tasks. Work interrupted by cancellation can be resumed from the records."""
+        await self.mounts.loaded.wait()
+        self.answering.mover.balance()  # resume an interrupted rebalance
+        async with trio.open_nursery() as nursery:
+            for service in self.leading:
+                nursery.start_soon(service)
+
+
+@attrs.frozen
+class _Serving:
+    """The services that handle mount requests."""
+
+    metadata: Metadata
+    segments: Segments
+    space: SpaceKeeper
+    away: AwaySessions
+    reaper: Reaper
+    orphans: Orphanage
+    mounts: Mounts
+    tracing: Tracing
+
+    def mount_services(self, consensus: Consensus, abroad: Abroad) -> MountServices:
+        """Return the services used by a mount connection."""
+        metadata, space = self.metadata, self.space
+        reader = FileReader(metadata.state, self.segments, lambda: 0.0 if consensus.alone else _CATCH_UP_S)
+        eventually = Eventually(abroad.levels.is_eventual, self.mounts.tell_logged)
+        writer = FileWriter(metadata, self.segments, space, self.mounts.recalling, eventually)
+        freshness = Freshness(metadata.state, consensus.reads, consensus.standing)
+        others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness, lambda s: peer_of(s).pid)
+        return MountServices(*others, self.tracing, abroad.forwarding, abroad.levels, abroad.strong, abroad.recent)
+
+
+def _serving(ground: Ground, state: State) -> _Serving:
+    identity, bricks, consensus, tracing = ground.identity, ground.bricks, ground.consensus, ground.tracing
+    metadata = Metadata(consensus, state, FileClock())
+    segments = Segments(identity.volume, bricks, identity.protection)
+    space = SpaceKeeper(bricks, identity.protection, state, ground.folder.space, lambda: consensus.pending_bytes)
+    orphans = Orphanage(metadata, ground.peering.let_go)
+    measures = MountMeasures(SystemClock(), ground.measure_s)
+    mounts = Mounts(identity.volume, metadata, orphans, space, measures, ground.part)
+    mounts.tracing = tracing.wanted
+    away = AwaySessions(identity.node, metadata, consensus.standing.silence_s)
+    return _Serving(metadata, segments, space, away, Reaper(metadata, away.holding), orphans, mounts, tracing)
+
+
+@attrs.frozen
+class _Background:
+    """The background maintenance services, which share one I/O budget."""
+
+    pacer: Pacer
+    repacker: Repacker
+    healer: Healer
+    damage: DamageReports
+    mover: Mover
+    scrubber: Scrubber
+    garbage: GarbageCollector
+    converter: Converter
+    ejector: Ejector
+    mirroring: Mirroring
+
+    @property
+    def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
+        """Tasks that run only on the leader."""
+        services = (self.garbage, self.repacker, self.healer, self.mover, self.scrubber, self.converter, self.ejector)
+        return [service.run for service in services]
+
+
+def _background(ground: Ground, serving: _Serving) -> _Background:
+    metadata, segments, budget = serving.metadata, serving.segments, budget_file(ground.folder.path)
+    pacer = Pacer(budget.read(), lambda: segments.counters.bytes_read + segments.counters.bytes_written, budget.write)
+    claims = Claims()
+    rehousing = Rehousing(metadata, segments, claims, pacer)
+    repacker = Repacker(metadata, segments)
+    healer = Healer(metadata, segments, rehousing, repacker)
+    damage = DamageReports(metadata.state, ground.part.leads, healer.damaged, ground.peering.tell_damage)
+    segments.on_damage = damage.damaged
+    refitter = Refitter(metadata, segments, repacker, pacer)
+    period_s = ground.options.policy.scrub_days * DAY_S
+    scrubber = Scrubber(metadata, segments, refitter, pacer, SystemClock(), period_s=period_s)
+    mirroring = Mirroring(ground.consensus, metadata.state, ground.opened.mirrors)
+    scrubber.at_the_end.append(mirroring.scrub)
+    return _Background(
+        pacer=pacer,
+        repacker=repacker,
+        healer=healer,
+        damage=damage,
+        mover=Mover(metadata, segments, rehousing),
+        scrubber=scrubber,
+        garbage=GarbageCollector(metadata, segments, serving.space, claims, ground.part),
+        converter=Converter(metadata, segments, repacker, pacer, partial(open_snapshot, ground.folder.store)),
+        ejector=Ejector(metadata, ground.bricks, ground.identity.protection),
+        mirroring=mirroring,
+    )
+
+
+def connect(ground: Ground, state: State) -> Node:
+    """Construct and connect all services of a node without starting them."""
+    consensus, peering = ground.consensus, ground.peering
+    serving = _serving(ground, state)
+    work = _background(ground, serving)
+    snapshots = Snapshots(consensus, partial(open_snapshot, ground.folder.store))
+    membership = Membership(consensus, peering, serving.metadata, serving.mounts.share, ground.lead_in)
+    abroad = connect_regions(
+        *(ground.identity, consensus, peering, serving.metadata, serving.segments, serving.space, serving.mounts),
+        *(snapshots, KeptFiles(ground.folder.path), partial(open_snapshot, ground.folder.store), ground.lag_target),
+    )
+    led = _cluster(ground, serving, work, snapshots, membership, abroad)
+    answering = _answering(ground, serving, work, snapshots, led)
+    beginning = _join_up(ground, serving, work, answering, abroad)
+    serving.mounts.problems = answering.administration.problems
+    return Node(
+        identity=ground.identity,
+        consensus=consensus,
+        bricks=ground.bricks,
+        mounts=serving.mounts,
+        garbage=work.garbage,
+        orphans=serving.orphans,
+        damage=work.damage,
+        space=serving.space,
+        mirroring=work.mirroring,
+        leading=(
+            partial(abroad.orphans.run, serving.reaper),
+            membership.run,
+            serving.away.run,
+            led.authority.run,
+            *abroad.of_the_leader,
+            *work.of_the_leader,
+        ),
+        step_down=membership.step_down,
+        peering=peering,
+        abroad=abroad,
+        beginning=beginning,
+        mount_services=serving.mount_services(consensus, abroad),
+        answering=answering,
+        tracing=ground.tracing,
+    )
+
+
+def _cluster(
+    ground: Ground,
+    serving: _Serving,
+    work: _Background,
+    snapshots: Snapshots,
+    membership: Membership,
+    abroad: Abroad,
+) -> ClusterServices:
+    consensus, peering, metadata = ground.consensus, ground.peering, serving.metadata
+    cluster = Cluster(ground.identity, metadata, SystemClock(), peering, ground.options.choices)
+    nodes = NodeOperations(
+        consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake
+    )
+    rotating = Rotating(consensus, metadata, peering, peering.others.ask, abroad.news.unaware)
+    of_regions = (abroad.at_verbs, abroad.branches)
+    return ClusterServices(consensus, cluster, nodes, ReadLeveling(metadata), rotating, peering, *of_regions)
+
+
+def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: Answering, abroad: Abroad) -> Beginning:
+    """Register the callbacks between services and return the startup sequence."""
+    consensus, peering, bricks, metadata = ground.consensus, ground.peering, ground.bricks, serving.metadata
+    led = answering.cluster
+
+    async def announce() -> None:
+        if peering.settings is not None:
+            await led.cluster.announce(peering.settings)
+
+    def stand() -> None:
+        if peering.settings is not None:
+            bricks.stand_at(ground.identity.node, peering.settings.labels.domain(peering.settings.name))
+
+    beginning = Beginning(metadata, ground.places, bricks, ground.here, serving.mounts, serving.space, announce)
+
+    async def begun() -> None:
+        bricks.spread_over(ground.options.cluster_level)
+        stand()
+        await beginning.enter_cluster()
+        await beginning.settle_domains()
+
+    peering.bind(
+        Ours(
+            consensus=consensus,
+            metadata=metadata,
+            reaper=serving.reaper,
+            orphans=serving.orphans,
+            damage=work.damage,
+            find_brick=partial(_own_brick, ground.places, bricks),
+            join=led.cluster.join,
+            join_region=abroad.regions.admit,
+            region_services=abroad.services,
+            admin=abroad.closing.beside(served_to_nodes(answering)),
+            begun=begun,
+            tracing=ground.tracing,
+        )
+    )
+    stand()
+    roster = BrickRoster(ground.identity.node, metadata.state, bricks, peering.open_brick)
+
+    def authority_changed() -> None:
+        led.authority.changed()
+        peering.authority_changed()
+
+    def regions_changed() -> None:
+        peering.regions_changed()
+        abroad.changed()
+
+    changed = (peering.nodes_changed, authority_changed, regions_changed)
+    watching = Watching(serving.mounts, serving.orphans, roster, *changed)
+    consensus.on_applied.append(watching.applied)
+    consensus.on_applied += (*abroad.on_applied, led.cluster.lives.applied)
+    consensus.on_replaced.append(watching.replaced)
+    beginning.attach()
+    roster.call()
+    return beginning
+
+
+def _own_brick(places: BrickPlaces, bricks: Bricks, number: BrickId) -> Brick | None:
+    """Return a local brick for a peer to use, or None if it is not local or not available."""
+    return bricks.find(number) if any(place.id == number for place in places.identity.bricks) else None
+
+
+def _answering(
+    ground: Ground, serving: _Serving, work: _Background, snapshots: Snapshots, led: ClusterServices
+) -> Answering:
+    folder, identity, places = ground.folder, ground.identity, ground.places
+    metadata, segments, pacer, healer, mover = serving.metadata, serving.segments, work.pacer, work.healer, work.mover
+    snapshot = partial(open_snapshot, folder.store)
+    register = BrickRegister(metadata, segments, places, lambda id_: open_brick(places.path(id_), identity.volume, id_))
+    rate = partial(eta.rate, pacer, healer)
+    protecting = Protecting(register, work.converter, snapshots, identity.protection, rate)
+    administration = Administration(
+        _facts(ground),
+        ground.consensus,
+        metadata,
+        segments,
+        serving.space,
+        serving.mounts,
+        serving.orphans,
+        serving.reaper,
+        work.garbage,
+        work.repacker,
+        ground.opened.store,
+        register,
+        protecting,
+        healer,
+    )
+    history = History()
+    symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)
+    watched = Health(symptoms, mute_file(folder.path), SystemClock())
+    return Answering(
+        administration,
+        Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot, work.mirroring.verify),
+        BrickOperations(register, mover, snapshots, rate, lambda: ground.opened.wal.counting),
+        BrickReplacing(register, mover, healer, snapshots, room_of, rate),
+        Questions(register, healer, snapshots, rate, led.nodes.spare_voters),
+        protecting,
+        work.scrubber,
+        healer,
+        mover,
+        pacer,
+        led,
+        Measuring(
+            administration,
+            work.scrubber,
+            pacer,
+            ground.peering.is_heard,
+            watched,
+            ground.tracing,
+            led.regions.lag.shown,
+        ),
+        watched,
+        Overview(
+            *(administration, watched, led.nodes, work.scrubber, mover, pacer, SystemClock()),
+            *(led.regions.lag.shown, history),
+        ),
+        Logins(trio.current_time),
+    )
+
+
+def _facts(ground: Ground) -> NodeFacts:
+    return NodeFacts(
+        identity=ground.identity,
+        version=program_version(),
+        pid=os.getpid(),
+        started=trio.current_time(),
+        wal_bytes=ground.folder.wal_bytes,
+        mirrors=ground.opened.mirrors.count,
+        metadata_symptoms=lambda: (*lost_mirror_symptoms(ground.opened.mirrors.problems), *ground.peering.symptoms()),
+        level=ground.options.policy.level,
+        unmet=ground.options.unmet(ground.identity.protection),
+    )

@@ -1,0 +1,1 @@
+"""File reads and writes, mount sessions and space accounting."""

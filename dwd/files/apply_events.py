@@ -1,0 +1,81 @@
+"""Dispatch of applied commands to local services, on every node and regardless of who proposed them."""
+
+from collections.abc import Callable
+
+import attrs
+
+from dwd.bricks.roster import BrickRoster
+from dwd.files.mounts import Mounts
+from dwd.files.orphans import Orphanage
+from dwd.statemachine.schema.commands import (
+    AdvanceRotation,
+    BeginRotation,
+    CloseSession,
+    Command,
+    PutBrick,
+    PutNode,
+    Reap,
+    UseToken,
+)
+from dwd.statemachine.schema.lease_commands import RecallLeases, ReturnLeases, RevokeLeases
+from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.statemachine.schema.region_commands import EnterRegions, FoundRegions, PutRegion
+
+
+@attrs.define(eq=False)
+class Watching:
+    """An observer called after each applied command, in order. Its callbacks must not block."""
+
+    mounts: Mounts
+    orphans: Orphanage
+    roster: BrickRoster
+    nodes_changed: Callable[[], None]
+    authority_changed: Callable[[], None]
+    regions_changed: Callable[[], None]
+
+    def applied(self, command: Command, outcome: Outcome) -> None:
+        """Notify the services affected by a command."""
+        self.mounts.lasting.end()
+        if not isinstance(outcome, Done):
+            return
+        if outcome.orphans:
+            self.mounts.orphaned(outcome.orphans, command.session)
+        if type(command.operation) in _WATCHED:
+            self._tell(command)
+
+    def _tell(self, command: Command) -> None:
+        match command.operation:
+            case Reap(numbers=numbers):
+                self.orphans.gone(numbers)
+            case CloseSession(session=session):
+                self.mounts.closed(session)
+                self.mounts.recalling.look()
+            case RecallLeases() | RevokeLeases():
+                self.mounts.recalling.look()
+            case ReturnLeases():
+                self.mounts.recalling.heard_of(command.session)
+            case PutBrick():
+                self.roster.call()
+            case PutNode() | UseToken():
+                self.nodes_changed()
+            case BeginRotation() | AdvanceRotation():
+                self.authority_changed()
+            case FoundRegions() | EnterRegions() | PutRegion():
+                self.mounts.recalling.look()
+                self.regions_changed()
+            case _:
+                pass
+
+    def replaced(self) -> None:
+        """Notify all services that the entire state was replaced."""
+        self.mounts.reload()
+        self.roster.call()
+        self.nodes_changed()
+        self.authority_changed()
+        self.regions_changed()
+
+
+_WATCHED = frozenset(
+    {Reap, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation}
+    | {FoundRegions, EnterRegions, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
+)

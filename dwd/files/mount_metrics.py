@@ -1,0 +1,161 @@
+"""Aggregation of the metrics that mounts report. Totals keep the counts of mounts that have gone.
+
+Only the increase since the previous report is added, so totals never decrease. Mounts beyond `MOUNTS_MAX` share one
+series. Mounts with the same mount point (in different mount namespaces) also share a series.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Final
+
+import attrs
+
+from dwd.model.ids import SessionId
+from dwd.model.units import NS_PER_S
+from dwd.ports import WallClock
+from dwd.wire import metrics_mount as m
+from dwd.wire.messages import Measured
+from dwd.wire.metric import OTHER, SECONDS_BOUNDS, Distribution, LabelValues, Metric, Reading, Value
+from dwd.wire.mount_counters import MountFigures, OperationTimes
+
+_NOTHING = MountFigures()
+_LOOKUPS: Final[Mapping[str, LabelValues]] = {
+    "inode_hits": ("inodes", "hit"),
+    "inode_misses": ("inodes", "miss"),
+    "block_hits": ("blocks", "hit"),
+    "block_misses": ("blocks", "miss"),
+    "disk_hits": ("disk", "hit"),
+    "disk_misses": ("disk", "miss"),
+}
+_SUMMED: Final = ("read_bytes", "written_bytes", *_LOOKUPS)  # monotonic counters of MountFigures
+_KNOWN = frozenset(m.OPERATIONS)
+_TOTAL_MAX: Final = (1 << 63) - 1  # the wire format has 64 bits, and a mount's values are untrusted
+_COUNT_MAX: Final = 1 << 53  # per bucket and operation; lower because these are summed again
+
+
+def _risen(total: int, by: int, most: int) -> int:
+    return min(most, total + max(0, by))
+
+
+@attrs.define
+class _Sum:
+    """The totals of one operation over all mounts since startup."""
+
+    counts: list[int] = attrs.Factory(lambda: [0] * (len(SECONDS_BOUNDS) + 1))
+    seconds: float = 0.0
+    failed: int = 0
+
+    def add(self, now: OperationTimes, before: OperationTimes | None) -> None:
+        """Add the increase since the previous report."""
+        told = before.counts if before is not None else (0,) * len(now.counts)
+        for place, (count, old) in enumerate(zip(now.counts, told, strict=True)):
+            self.counts[place] = _risen(self.counts[place], count - old, _COUNT_MAX)
+        self.seconds += max(0.0, now.seconds - (before.seconds if before else 0.0))
+        self.failed = _risen(self.failed, now.failed - (before.failed if before else 0), _COUNT_MAX)
+
+
+@attrs.frozen
+class _Told:
+    """A mount's last report."""
+
+    label: str
+    time_ns: int
+    operations: Mapping[str, OperationTimes]
+    figures: MountFigures
+
+
+@attrs.frozen
+class MountTotals:
+    """Totals over all mounts since startup."""
+
+    read: int  # bytes
+    written: int
+    failed: int  # operations
+
+
+class MountMeasures:
+    """The mount metrics of one node. At most one report is kept per session."""
+
+    def __init__(self, clock: WallClock, every_s: float) -> None:
+        """Initialize the totals. Mounts are asked to report every `every_s` seconds."""
+        self._clock = clock
+        self.every_s = every_s
+        self._sums = {operation: _Sum() for operation in m.OPERATIONS}
+        self._totals = dict.fromkeys(_SUMMED, 0)
+        self._told: dict[SessionId, _Told] = {}
+
+    def tell(self, session: SessionId, label: str, report: Measured) -> None:
+        """Add a report already validated by `dwd.wire.checks`. Operations unknown to this version are ignored."""
+        before = self._told.get(session)
+        operations = {one.operation: one for one in report.operations if one.operation in _KNOWN}
+        for name, times in operations.items():
+            self._sums[name].add(times, None if before is None else before.operations.get(name))
+        old = _NOTHING if before is None else before.figures
+        for name in _SUMMED:
+            more = getattr(report.figures, name) - getattr(old, name)
+            self._totals[name] = _risen(self._totals[name], more, _TOTAL_MAX)
+        self._told[session] = _Told(label, self._clock.now_ns(), operations, report.figures)
+
+    def forget(self, session: SessionId) -> None:
+        """Drop the last report of a mount that has gone."""
+        self._told.pop(session, None)
+
+    def totals(self) -> MountTotals:
+        """Return the bytes read, bytes written and failed operations of all mounts."""
+        failed = sum(one.failed for one in self._sums.values())
+        return MountTotals(self._totals["read_bytes"], self._totals["written_bytes"], failed)
+
+    def counts(self, operations: Iterable[str]) -> tuple[int, ...]:
+        """Return the combined latency histogram of these operations, as a count per bucket."""
+        return tuple(map(sum, zip(*(self._sums[name].counts for name in operations), strict=True)))
+
+    def readings(self) -> Iterator[Reading]:
+        """Yield the current values of all mount metrics."""
+        sums = self._sums.items()
+        yield Reading(m.FUSE_SECONDS, {(name,): Distribution(tuple(s.counts), s.seconds) for name, s in sums})
+        yield Reading(m.FUSE_ERRORS, {(name,): s.failed for name, s in sums})
+        totals = self._totals
+        yield Reading(m.FUSE_READ, {(): totals["read_bytes"]})
+        yield Reading(m.FUSE_WRITTEN, {(): totals["written_bytes"]})
+        yield Reading(m.CACHE_LOOKUPS, {labels: totals[name] for name, labels in _LOOKUPS.items()})
+        yield from self._by_mount()
+
+    def _by_mount(self) -> Iterator[Reading]:
+        """Yield the per-mount metrics. The oldest mounts get their own series."""
+        labels = list(dict.fromkeys(told.label for told in self._told.values()))[: m.MOUNTS_MAX]
+        series: dict[Metric, dict[LabelValues, Value]] = {metric: {} for metric in _BY_MOUNT}
+        reported: dict[LabelValues, Value] = {}
+        for told in self._told.values():
+            label = (told.label if told.label in labels else OTHER,)
+            for metric, value in zip(_BY_MOUNT, _figures(told), strict=True):
+                sums = series[metric]
+                sums[label] = min(_TOTAL_MAX, _number(sums.get(label)) + value)
+            seconds = told.time_ns / NS_PER_S
+            reported[label] = min(seconds, _number(reported.get(label, seconds)))
+        yield from (Reading(metric, sums) for metric, sums in series.items())
+        yield Reading(m.MOUNT_REPORTED, reported)
+
+
+_BY_MOUNT = (
+    *(m.MOUNT_OPERATIONS, m.MOUNT_SECONDS, m.MOUNT_ERRORS, m.MOUNT_DIRTY),
+    *(m.MOUNT_WAITING, m.MOUNT_CONNECTIONS, m.MOUNT_CPU, m.MOUNT_RESIDENT),
+)
+
+
+def _figures(told: _Told) -> tuple[float, ...]:
+    """Return a mount's values in the order of `_BY_MOUNT`."""
+    operations, figures = told.operations.values(), told.figures
+    return (
+        sum(chain.from_iterable(one.counts for one in operations)),
+        sum(one.seconds for one in operations),
+        sum(one.failed for one in operations),
+        figures.dirty_bytes,
+        figures.waiting_calls,
+        figures.connections,
+        figures.cpu_s,
+        figures.resident_bytes,
+    )
+
+
+def _number(value: Value | None) -> float:
+    return value if isinstance(value, int | float) else 0

@@ -1,0 +1,406 @@
+"""Mount sessions: connections, caching rights and expiry.
+
+A sole mount is exclusive: it may cache reads and buffer writes. When a second mount sends `Hello`, the first is
+recalled, and all mounts are shared until only one remains and becomes exclusive again (ADR 18). Shared mounts take
+leases on inodes (see `dwd.files.lease_recall`).
+
+Sessions are stored in the log, so they survive a daemon restart. If a mount does not reconnect within the grace period,
+its session is closed and its later requests are refused.
+
+In a cluster, a session belongs to the node that its mount connects to, and that node expires it. No mount is exclusive
+while another node exists, because that node may have mounts of its own.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+import attrs
+import trio
+
+from dwd.consensus.role import ALONE, Part
+from dwd.files.cache_invalidation import LastingAnswers
+from dwd.files.lease_recall import Recalling
+from dwd.files.mount_metrics import MountMeasures
+from dwd.files.orphans import Orphanage
+from dwd.files.space import SpaceKeeper
+from dwd.metadata.metadata import Metadata
+from dwd.model.cluster import FIRST_NODE
+from dwd.model.errors import BadRequest, NamespaceRefusal, Overloaded, VolumeMismatch
+from dwd.model.escaping import shown_text
+from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
+from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
+from dwd.model.region import GeoLevel, RealmMode
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.runtime.delays import DELAYS
+from dwd.statemachine.namespace import leases
+from dwd.statemachine.namespace.sessions import WITH_LEASES, all_nodes_are, find_session
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.commands import CloseSession, OpenSession
+from dwd.statemachine.schema.state import State
+from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Logged, Orphaned, Push, Recall, TracingWanted, Welcome
+
+_LOOK_S = 1.0
+_GRACE_S = 60.0  # a mount reconnects within its own timeout, 30 s by default
+_RECALL_S_MAX = 20.0  # the mount's cache lifetime plus time to flush dirty data
+_ORPHANS_MAX = 10_000  # per message; orphans omitted from a Welcome stay until the session ends
+_SETTLED_S = 5.0  # wait after another mount ends, so that all earlier requests have completed
+_UNWANTED_S = 60.0  # long enough for a recall and a retry
+_RESENT_S = 2.0  # time after its Welcome in which a mount resends unanswered requests
+_SESSIONS_MAX = 1024  # connected or not, since each keeps its recent outcomes; more are refused
+
+
+class MountPeer(Protocol):
+    """The operations that this service needs on a mount connection."""
+
+    def push(self, message: Push) -> None:
+        """Send an unsolicited message."""
+
+    def disconnect(self) -> None:
+        """Close the connection."""
+
+
+@attrs.define(eq=False)
+class Mount:
+    """The state of one mount session."""
+
+    session: SessionId
+    label: str
+    peer: MountPeer | None = None
+    pid: int = 0
+    exclusive: bool = False
+    takes_grants: bool = False
+    takes_logged: bool = False
+    takes_lasting: bool = False
+    has_hung_up: bool = False  # disconnected from this process and has not reconnected
+    away_since: float = 0.0
+    awaited_until: float = -math.inf  # until then it may resend write-back changes from before startup
+    recalled: trio.Event = attrs.field(factory=trio.Event)
+
+
+class Mounts:
+    """All mount sessions of the volume on this node."""
+
+    def __init__(
+        self,
+        volume: VolumeId,
+        metadata: Metadata,
+        orphans: Orphanage,
+        space: SpaceKeeper,
+        measures: MountMeasures,
+        part: Part = ALONE,
+    ) -> None:
+        self.tracing: TracingWanted | None = None  # tracing settings for mounts
+        self.is_lag_bounded = False  # if set, any change may have to wait for another region
+        self.measures = measures
+        self._part = part
+        self._recalls = 0  # recalls of the volume lease since startup
+        self.recalling = Recalling(metadata, self)
+        self.lasting = LastingAnswers()
+        self._is_shared = False  # permanent once set: other nodes may have mounts
+        self._volume = volume
+        self._metadata = metadata
+        self._orphans = orphans
+        self._space = space
+        self._mounts: dict[SessionId, Mount] = {}
+        self.problems: Callable[[], Sequence[str]] = tuple  # status problems, shown to new mounts
+        self.notices: list[str] = []  # problems fixed at startup, also shown to new mounts
+        self.loaded = trio.Event()  # Hello waits until the existing sessions are known
+        self._admission = trio.Lock()  # serializes Hello requests, which decide exclusivity
+        self._unwanted_until = 0.0  # no mount may be exclusive until then
+        self._ended_at = 0.0  # when a session last ended
+
+    def load(self) -> None:
+        """Load this node's sessions from the state, and start their grace period for reconnecting."""
+        now = trio.current_time()
+        for session, record in self._metadata.state.sessions():
+            ours = (record.node or FIRST_NODE) == self._part.node and not record.daemon
+            if ours and session not in self._mounts:
+                self._mounts[session] = Mount(session, record.label, away_since=now, awaited_until=math.inf)
+        self._orphans.load(self._mounts)
+        self.loaded.set()
+        self.recalling.look()
+
+    def reload(self) -> None:
+        """Reload after the state was replaced, dropping the mounts whose sessions no longer exist."""
+        for mount in self.all():
+            if find_session(self._metadata.state, mount.session) is None:
+                self._forget(mount)
+        if self.loaded.is_set():
+            self.load()
+            self._name_orphans()
+
+    def _name_orphans(self) -> None:
+        """Send each connected mount the orphans it may hold; it releases only those it was told about."""
+        for mount in self._mounts.values():
+            if mount.peer is None:
+                continue  # its Welcome will list them
+            held = self._orphans.held_by(mount.session)
+            for first in range(0, len(held), _ORPHANS_MAX):
+                mount.peer.push(Orphaned(tuple(held[first : first + _ORPHANS_MAX])))
+
+    def all(self) -> list[Mount]:
+        """Return all sessions, connected or not."""
+        return list(self._mounts.values())
+
+    @property
+    def recalls(self) -> int:
+        """The number of leases that this node has recalled since startup."""
+        return self._recalls + self.recalling.recalls
+
+    def tell(self, session: SessionId, message: Push) -> None:
+        """Push a message to a mount if it is connected to this node."""
+        mount = self._mounts.get(session)
+        if mount is not None and mount.peer is not None:
+            mount.peer.push(message)
+
+    def tell_logged(self, session: SessionId, request: RequestNumber) -> None:
+        """Send an early acknowledgment to a mount, if its version supports that."""
+        if session in self._mounts and self._mounts[session].takes_logged:
+            self.tell(session, Logged(request))
+
+    def lets_last(self, mount: Mount) -> bool:
+        """Return whether a mount may cache replies, which requires that this node sees every change first.
+
+        An exclusive mount does not need cacheable replies.
+        """
+        is_ours = self._part.is_alone() and not (self._is_shared or self._metadata.state.volume.region)
+        return is_ours and mount.takes_lasting and not mount.exclusive
+
+    def has_hung_up(self, session: SessionId) -> bool:
+        """Return whether a mount was connected to this process and has disconnected."""
+        return session in self._mounts and self._mounts[session].has_hung_up
+
+    @property
+    def grants_leases(self) -> bool:
+        """Whether leases may be granted.
+
+        They are not granted in a multi-region volume, because replicated changes cannot wait for a recall, or while any
+        node runs a version without leases. Nor are they granted while a possibly exclusive mount is expected to
+        reconnect, because no lease may block the changes that it has already acknowledged.
+        """
+        state, now = self._metadata.state, trio.current_time()
+        is_awaited = self._part.is_alone() and any(now < mount.awaited_until for mount in self._mounts.values())
+        return not (state.volume.region or is_awaited) and all_nodes_are(state, WITH_LEASES)
+
+    async def hello(self, peer: MountPeer, hello: Hello) -> tuple[Mount, Welcome]:
+        """Accept a mount's connection and return its session and the `Welcome` reply.
+
+        Raises:
+            BadRequest: the protocol versions differ.
+            VolumeMismatch: the session has expired; the mount must start a new one.
+            Overloaded: there are too many sessions.
+        """
+        if hello.protocol != PROTOCOL_VERSION:
+            raise BadRequest(
+                f"the mount uses protocol {hello.protocol} and this daemon uses {PROTOCOL_VERSION}; run the same "
+                "version of both"
+            )
+        await self.loaded.wait()
+        async with self._admission:
+            mount = await self._session(hello)
+            mount.away_since = trio.current_time()  # restart the grace period while others are recalled
+            others = [m for m in self._mounts.values() if m is not mount and m.peer is not None]
+            for other in others:
+                await self._recall(other)
+            if mount.peer is not None and mount.peer is not peer:
+                mount.peer.disconnect()
+            mount.peer, mount.has_hung_up = peer, False
+            others_here = any(m.peer is not None for m in self._mounts.values() if m is not mount)
+            mount.exclusive = self._may_be_exclusive and not others_here and self._is_unhindered(mount)
+            mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
+            mount.takes_grants, mount.takes_logged = hello.takes_grants, hello.takes_logged
+            mount.takes_lasting = hello.takes_lasting
+            self.recalling.look()
+            return mount, self._welcome(mount)
+
+    @property
+    def _may_be_exclusive(self) -> bool:
+        """Whether a mount may be exclusive: no other node or region can make changes."""
+        if self._metadata.state.volume.region and (self.is_lag_bounded or trio.current_time() < self._unwanted_until):
+            return False
+        return self._part.is_alone() and not self._is_shared and _is_all_ours(self._metadata.state)
+
+    def _is_unhindered(self, mount: Mount) -> bool:
+        """Return whether the mount is unfenced and no other session's lease could block its write-back."""
+        table = leases.table(self._metadata.state)
+        return not table.is_fenced(mount.session) and all(one.session == mount.session for one in table.by_id.values())
+
+    @property
+    def leaves_whiteouts(self) -> bool:
+        """Whether renames may create whiteouts. Not in a cluster, where an older node would stop at one."""
+        return self._part.is_alone()
+
+    async def share(self) -> None:
+        """Permanently end exclusive mode and recall the exclusive mount, before a node or region joins."""
+        self._is_shared = True
+        self.lasting.end()
+        await self._recall_all()
+
+    async def expect_others(self) -> None:
+        """Recall the exclusive mount so that its write-back changes precede those of another region."""
+        if any(mount.exclusive for mount in self._mounts.values()):
+            await self._recall_all()
+
+    async def end_exclusiveness(self, seconds: float) -> None:
+        """End exclusive mode before a realm is frozen, which would reject the mount's write-back changes.
+
+        Raises Overloaded if the mount is still exclusive after `seconds`; the recall continues.
+        """
+        self._unwanted_until = trio.current_time() + _UNWANTED_S
+        with trio.move_on_after(seconds):
+            # _look_on() ends it
+            while any(mount.exclusive and mount.peer is not None for mount in self._mounts.values()):  # noqa: ASYNC110
+                await trio.sleep(_LOOK_S / 20)
+            return
+        raise Overloaded("a mount in its primary region is still flushing cached changes: try again")
+
+    async def _recall_all(self) -> None:
+        async with self._admission:
+            for mount in self.all():
+                await self._recall(mount)
+
+    async def _session(self, hello: Hello) -> Mount:
+        known = self._mounts.get(hello.session)
+        if known is not None:
+            return known
+        if len(self._mounts) >= _SESSIONS_MAX:
+            raise Overloaded(
+                f"{len(self._mounts)} mounts are connected or recently disconnected; try again in a minute"
+            )
+        if hello.next_request != 1:
+            raise VolumeMismatch(
+                "this mount was disconnected for too long and its session has expired; unmount and mount again"
+            )
+        try:
+            await self._metadata.perform(OpenSession(hello.session, hello.label, self._part.node))
+        except NamespaceRefusal as refusal:
+            raise BadRequest("the session id is already in use") from refusal
+        mount = Mount(hello.session, hello.label)
+        self._mounts[hello.session] = mount
+        return mount
+
+    def _welcome(self, mount: Mount) -> Welcome:
+        return Welcome(
+            protocol=PROTOCOL_VERSION,
+            volume=self._volume,
+            epoch=self._metadata.epoch,
+            exclusive=mount.exclusive,
+            orphans=tuple(self._orphans.held_by(mount.session)[:_ORPHANS_MAX]),
+            available=self._space.room().available,
+            problems=_cut((*self.problems(), *self.notices)),
+            measure_s=self.measures.every_s,
+            tracing=self.tracing,
+            lends=True,
+            seed=self._metadata.state.volume.seed,
+            leaves_whiteouts=self.leaves_whiteouts,
+            leases=True,
+            tells_hashes=True,
+        )
+
+    async def _recall(self, mount: Mount) -> None:
+        """Recall a mount's exclusive caching right, and close its session if it does not respond."""
+        if not mount.exclusive or mount.peer is None:
+            return
+        recalled = mount.recalled = trio.Event()
+        mount.peer.push(Recall())
+        self._recalls += 1
+        with trio.CancelScope(shield=True):  # the caller may be cancelled, but the recall has been sent
+            with trio.move_on_after(_RECALL_S_MAX), DELAYS.during("recall", mount.label):
+                await recalled.wait()
+            mount.exclusive = False
+        if not recalled.is_set():
+            await self.close(mount)
+
+    def disconnected(self, mount: Mount, peer: MountPeer) -> None:
+        """Record that a connection ended. The session stays open for the mount to reconnect."""
+        if mount.peer is peer:
+            mount.peer, mount.has_hung_up = None, True
+            mount.away_since = trio.current_time()
+            mount.recalled.set()
+
+    async def close(self, mount: Mount) -> None:
+        """Close a session permanently."""
+        mount.recalled.set()
+        self._ended_at = trio.current_time()
+        if self._mounts.pop(mount.session, None) is None:
+            return
+        self._orphans.release_all(mount.session)
+        self.measures.forget(mount.session)
+        await self._metadata.perform(CloseSession(mount.session))
+        if mount.peer is not None:
+            mount.peer.disconnect()
+
+    def closed(self, session: SessionId) -> None:
+        """Drop a session that is no longer in the state, even if another node closed it."""
+        mount = self._mounts.get(session)
+        if mount is not None:
+            self._forget(mount)
+
+    def _forget(self, mount: Mount) -> None:
+        del self._mounts[mount.session]
+        self.measures.forget(mount.session)
+        self._orphans.release_all(mount.session)
+        if mount.peer is not None:
+            mount.peer.disconnect()
+
+    def orphaned(self, numbers: tuple[InodeNumber, ...], by: SessionId) -> None:
+        """Register inodes that lost their last link, and notify the other local mounts that may hold them."""
+        if not self.loaded.is_set():
+            return  # the holders are not known yet; load() registers every orphan
+        for number in numbers:
+            self._orphans.add(number, self._mounts)
+        for mount in self._mounts.values():
+            if mount.session != by and mount.peer is not None:
+                mount.peer.push(Orphaned(numbers))
+
+    async def run(self) -> None:
+        """Expire disconnected sessions, and recall an exclusive mount when another region may make changes."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.recalling.run)
+            await self._look_on()
+
+    async def _look_on(self) -> None:
+        while True:
+            await next_beat(_LOOK_S)
+            if not self._may_be_exclusive:
+                await self.expect_others()
+            now = trio.current_time()
+            self._grant(now)
+            for mount in self.all():
+                if mount.peer is None and now - mount.away_since > _GRACE_S:
+                    await self.close(mount)
+
+    def _grant(self, now: float) -> None:
+        """Make the sole remaining mount exclusive again."""
+        if len(self._mounts) != 1 or self._admission.locked() or now - self._ended_at < _SETTLED_S:
+            return
+        (mount,) = self._mounts.values()
+        if mount.peer is None or mount.exclusive or not (mount.takes_grants and self._may_be_exclusive):
+            return
+        if self._is_unhindered(mount):
+            mount.exclusive = True
+            mount.peer.push(Granted())
+
+
+def _is_all_ours(state: State) -> bool:
+    """Return whether the realm configuration allows an exclusive mount.
+
+    No other region may make changes or have to acknowledge them, since it would not see buffered writes. There must
+    also be no realm boundaries: a mount does not know them, and would acknowledge a rename that is later refused.
+    """
+    region = state.volume.region
+    realms = region_rows.realms(state).values()
+    return len(realms) <= 1 and all(
+        (one.home, one.mode) == (region, RealmMode.HOME)
+        and one.level < GeoLevel.QUORUM
+        and not (one.forwards or one.closed)
+        for one in realms
+    )
+
+
+def _cut(problems: Sequence[str]) -> tuple[str, ...]:
+    """Truncate the list of problems, and each problem, to fit in a `Welcome`."""
+    shown = tuple(shown_text(text)[:WELCOME_PROBLEM_CHARACTERS_MAX] for text in problems[:WELCOME_PROBLEMS_MAX])
+    more = len(problems) - len(shown)
+    return (*shown, f"{more} more: see `dwd status`") if more else shown

@@ -1,0 +1,107 @@
+"""File reads: extents come from the namespace and data from segments. Only holes read as zeros."""
+
+from collections.abc import Callable
+
+import trio
+
+from dwd.codec.buffer_pool import Buffer, joined
+from dwd.model.errors import BytesMissing, SegmentLost
+from dwd.model.ids import InodeNumber
+from dwd.model.segment import Extent, Segment
+from dwd.segments.segments import Segments
+from dwd.statemachine.geo.missing_data import is_being_copied
+from dwd.statemachine.namespace.queries import extents_within
+from dwd.statemachine.schema.state import State
+
+_ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the read
+
+
+class FileReader:
+    """A reader of file byte ranges, based on the current state."""
+
+    def __init__(self, state: State, segments: Segments, pause_s: Callable[[], float] = lambda: 0.0) -> None:
+        """Initialize the reader. `pause_s` gives the delay between attempts, for a follower to catch up."""
+        self._state = state
+        self._segments = segments
+        self._pause_s = pause_s
+
+    def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
+        """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, BytesMissing."""
+        length = self._length(number, offset, length)
+        pieces: list[Buffer] = []
+        position = offset
+        for start, extent in self._extents(number, offset, length):
+            pieces.append(bytes(start - position))
+            piece: Buffer | None = (
+                extent.data
+                if extent.inline
+                else self._segments.read_nowait(self._segment(extent), extent.at, extent.length)
+            )
+            if piece is None:
+                return None
+            pieces.append(piece)
+            position = start + extent.length
+        pieces.append(bytes(offset + length - position))
+        return joined(pieces)
+
+    async def read(self, number: InodeNumber, offset: int, length: int) -> Buffer:
+        """Read a range, which is short only at the end of the file. Raises the same errors as `read_pieces`."""
+        return joined(await self.read_pieces(number, offset, length))
+
+    async def read_pieces(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
+        """Read a range as a list of buffers, which avoids a copy when the caller only forwards them.
+
+        Raises:
+            NamespaceRefusal: there is no such inode.
+            BytesMissing: some of the data has not been replicated to this region.
+            SegmentLost: some of the data can be neither read nor reconstructed.
+        """
+        for attempt in range(1, _ATTEMPTS_MAX + 1):
+            try:
+                return await self._read(number, offset, length)
+            except SegmentLost:
+                if attempt == _ATTEMPTS_MAX:
+                    raise
+                await trio.sleep(self._pause_s())
+        raise AssertionError
+
+    async def _read(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
+        length = self._length(number, offset, length)
+        pieces: list[Buffer] = []
+        position = offset
+        for start, extent in self._extents(number, offset, length):
+            pieces.append(bytes(start - position))
+            if extent.inline:
+                pieces.append(extent.data)
+            else:
+                pieces += await self._segments.read_pieces(self._segment(extent), extent.at, extent.length)
+            position = start + extent.length
+        pieces.append(bytes(offset + length - position))
+        return pieces
+
+    def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
+        """Return the extents as a list, because the state may change while their segments are read."""
+        found = list(extents_within(self._state, number, offset, offset + length)) if length else []
+        is_short = sum(extent.length for _, extent in found) < length
+        if any(extent.missing for _, extent in found) or (is_short and self._is_being_copied(number)):
+            raise BytesMissing(f"data of inode {number} from offset {offset} has not been replicated to this region")
+        return found
+
+    def _is_being_copied(self, number: InodeNumber) -> bool:
+        return is_being_copied(self._state, self._state.inode(number))
+
+    def _length(self, number: InodeNumber, offset: int, length: int) -> int:
+        return max(0, min(length, self._state.inode(number).size - offset))
+
+    def _segment(self, extent: Extent) -> Segment:
+        found = self._state.find_segment(extent.segment)
+        if found is None:
+            raise SegmentLost(f"segment {extent.segment:016x} was replaced during the read")
+        return found
+
+
+class SalvagingReader(FileReader):
+    """A reader for salvaged copies that returns zeros for missing data. The caller must report the gaps."""
+
+    def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
+        return [one for one in extents_within(self._state, number, offset, offset + length) if not one[1].missing]

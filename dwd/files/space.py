@@ -1,0 +1,179 @@
+"""Free space accounting and admission of writes.
+
+It provides accurate statfs values and a clean ENOSPC, and keeps deletion possible on a full volume. Because a disk may
+hang, a background task measures the bricks; callers get the last measurement minus what was stored since.
+
+Deleted data stops counting as used before its space on the bricks is reclaimed. So that the volume does not appear to
+shrink meanwhile, its size is at least that of the last measurement taken with no deletion pending.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import attrs
+import trio
+
+from dwd.bricks.bricks import Bricks
+from dwd.model.errors import NoSpace
+from dwd.model.protection import Protection
+from dwd.model.units import GIB, MIB
+from dwd.placement.capacity import capacity
+from dwd.placement.rendezvous import Chooser
+from dwd.ports import BrickSpace
+from dwd.runtime.aligned_ticks import until_next_beat
+from dwd.statemachine.schema.state import State
+
+# Reserved on the data directory's device. New WAL files, store growth and a compaction must fit even when files can no
+# longer grow, or nothing could be deleted.
+METADATA_RESERVE_BYTES = 48 * MIB
+METADATA_FLOOR_BYTES = 20 * MIB  # below this nothing new is created, but deletion still works
+_FLUSH_COST = 3  # pending bytes are written to the WAL, the store's own log and the store
+_FRESH_S = 0.1
+_PLENTY_BYTES = 16 * GIB  # with this much free space, the longer maximum age below applies
+_FRESH_WITH_PLENTY_S = 1.0  # no disk fills that much in this time, and measuring six bricks takes milliseconds
+_ROOMY_BYTES = 2 * GIB  # several seconds of the fastest write stream
+_PERIOD_S = 10.0  # interval between unrequested measurements
+
+
+@attrs.frozen
+class Room:
+    """Free bytes for file data at the volume's protection, and for metadata."""
+
+    available: int
+    metadata_free: int
+
+
+class SpaceKeeper:
+    """The tracker of free space on the brick and metadata devices."""
+
+    def __init__(
+        self,
+        bricks: Bricks,
+        protection: Protection,
+        state: State,
+        metadata_space: Callable[[], BrickSpace],
+        pending_bytes: Callable[[], int],
+    ) -> None:
+        self._bricks = bricks
+        self._protection = protection
+        self._state = state
+        self._metadata_space = metadata_space
+        self._pending_bytes = pending_bytes
+        self._looked = self._asked_at = float("-inf")
+        self._asked = trio.Event()  # set to request a new measurement
+        self._being_stored = 0
+        self._stored = 0  # total since startup
+        self._stored_before = 0  # value of _stored at the last measurement
+        self._metadata_free = 0
+        self._available = 0
+        self._settled_total = 0
+        self._outdated = bricks.changed
+        self.room()
+        self._count()
+
+    def room(self) -> Room:
+        """Return the free space, and request a new measurement if the last one is old.
+
+        This node's writes are reflected immediately, other use of the devices after the next measurement. While there
+        are callers, measurements are about 0.1 s apart (1 s if space is plentiful); otherwise they are 10 s apart.
+        """
+        now = trio.current_time()
+        if now - self._asked_at > (_FRESH_S if self._available < _PLENTY_BYTES else _FRESH_WITH_PLENTY_S):
+            self._asked_at = now
+            self._asked.set()
+        return self.last_room()
+
+    def last_room(self) -> Room:
+        """Return the free space without requesting a measurement, so the value may be ten seconds old."""
+        self._look(trio.current_time())
+        if self._outdated.is_set():  # a write just after a brick with free space returns must not be refused
+            self._outdated = self._bricks.changed
+            self._count()
+        return Room(self._left, self._metadata_free)
+
+    def total(self) -> int:
+        """Return the volume's capacity in bytes of file data: used, free and still being reclaimed."""
+        return max(self._settled_total, self._state.volume.used + self.room().available)
+
+    @property
+    def is_roomy(self) -> bool:
+        """Whether there is so much free space that reclaiming more can wait."""
+        return min(self._left, self._metadata_free) >= _ROOMY_BYTES
+
+    @property
+    def _left(self) -> int:
+        unseen = self._being_stored + self._stored - self._stored_before
+        return max(0, self._available - unseen)
+
+    def _look(self, now: float) -> None:
+        """Measure the free space for metadata, unless that was just done."""
+        if now - self._looked > _FRESH_S:
+            self._looked = now
+            metadata = self._metadata_space()  # the data directory's disk, which holds the log
+            self._bricks.keep_back(metadata.device, METADATA_RESERVE_BYTES)
+            self._metadata_free = metadata.free
+
+    def forget(self) -> None:
+        """Request a new measurement because space was freed."""
+        self._looked = float("-inf")
+        self._asked.set()
+
+    async def run(self) -> None:
+        """Measure periodically and on request until cancelled."""
+        while True:
+            with until_next_beat(_PERIOD_S):
+                await self._asked.wait()
+            self._asked, self._asked_at = trio.Event(), trio.current_time()  # also serves requests in this tick
+            await self.measure()
+
+    async def measure(self) -> None:
+        """Measure the bricks now."""
+        stored, was_removing = self._stored, self._state.has_garbage
+        await self._bricks.measure()
+        self._stored_before = stored
+        self._count()
+        if not (was_removing or self._state.has_garbage):
+            self._settled_total = self._state.volume.used + self._left
+
+    def fits(self, length: int) -> bool:
+        """Return whether `length` bytes of file data fit now."""
+        return length <= self.room().available
+
+    @contextmanager
+    def room_for(self, length: int) -> Iterator[None]:
+        """Reserve space for `length` bytes of file data while they are written. Raises NoSpace."""
+        available = self.room().available
+        if length > available:
+            raise NoSpace(
+                f"{length} bytes do not fit: the bricks have {available} bytes free; delete files or add a brick"
+            )
+        self._being_stored += length
+        try:
+            yield
+        finally:
+            self._being_stored -= length
+            self._stored += length
+
+    def check_metadata(self) -> None:
+        """Raise NoSpace if there is too little metadata space to create anything new."""
+        self._look(trio.current_time())  # skips the bricks: remote ones would cost RPCs
+        free = self._metadata_free
+        if free < METADATA_FLOOR_BYTES + _FLUSH_COST * self._pending_bytes():
+            raise NoSpace(
+                f"the data directory's device has only {free} bytes left, which are reserved for deletions; free some "
+                "space on it"
+            )
+
+    def _count(self) -> None:
+        """Compute the space available at the strongest protection that the non-full bricks allow, as writes do.
+
+        It is zero if too few bricks have space for the required redundancy. If no brick is writable for other reasons,
+        the volume is not full: the value is kept, and a write fails with the actual brick error.
+        """
+        rooms, writable = self._bricks.rooms(), self._bricks.writable()
+        takers = [candidate for candidate in writable if candidate.brick in rooms]
+        if self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
+            self._available = 0
+        elif takers:
+            fitting = Chooser(takers).fitting(self._bricks.in_service.cap(self._protection))
+            self._available = capacity([rooms[taker.brick] for taker in takers], fitting).free

@@ -1,0 +1,1 @@
+"""The admin socket server and the handlers of admin commands."""

@@ -1,0 +1,338 @@
+"""The admin socket server, which authorizes callers by their Unix peer credentials.
+
+Calls on one connection are served sequentially. The number of connections, the size of a call and the time to send a
+call or read a reply are all limited; exceeding a limit closes the connection. Read-only callers have their own
+connection slots, so they cannot lock out privileged callers. A malformed stream closes its connection and never stops
+the daemon.
+
+A call that is blocked because the cluster cannot commit fails with the reason. A change keeps running in the background
+after that, because it may already be in some node's log.
+"""
+
+import secrets
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, TypeAlias, TypeVar
+
+import attrs
+import msgspec
+import trio
+
+from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.model.errors import BadRequest, DwError, NotPermitted, Unreachable
+from dwd.model.invariants import invariant
+from dwd.model.limits import CONNECTIONS_MAX
+from dwd.model.request_id import REQUEST_ID
+from dwd.net.accept_loop import attend
+from dwd.net.connection_slots import Place, Places
+from dwd.runtime.stall_timeout import Patience
+from dwd.wire.admin.command import AnyVerb, AuditClass, Permission, Request, Verb
+from dwd.wire.admin.protocol import (
+    ANSWER_BYTES_MAX,
+    CALL_BYTES_MAX,
+    Answer,
+    AuditRecord,
+    Call,
+    Failed,
+    Peer,
+    Progress,
+    ReplyTooLarge,
+    Result,
+    UnknownVerb,
+    decode_arguments,
+    decode_call,
+    encode_answer,
+    failed,
+    result,
+)
+from dwd.wire.admin.registry import VERBS
+from dwd.wire.admin.reports import Report
+
+_REQUEST_ID_BYTES: Final = 6
+IDLE_S_MAX: Final = 60.0  # from one reply to the end of the next call's frame; then drop the connection
+SEND_S_MAX: Final = 10.0  # drop the connection of a caller that does not read
+PROGRESS_S: Final = 0.2  # minimum interval between progress updates; those in between are dropped
+LEFT_MAX: Final = 64  # changes still running after their callers got an error; further ones are cancelled
+HEARTBEAT_S: Final = 5.0  # resend the last progress as a keepalive
+OBSERVERS_MAX: Final = 64  # connections of read-only callers; CONNECTIONS_MAX applies to the others
+_ROOT_UID: Final = 0
+
+ShowProgress: TypeAlias = Callable[[Progress], None]
+RequestT = TypeVar("RequestT", bound=Request)
+ReportT = TypeVar("ReportT", bound=Report)
+
+
+@attrs.frozen
+class Served:
+    """An admin command bound to its handler. Created by serve_verb(), which checks that the types match."""
+
+    verb: AnyVerb
+    perform: Callable[[msgspec.Raw, ShowProgress], Awaitable[Report]]
+
+
+def serve_verb(
+    verb: Verb[RequestT, ReportT], handler: Callable[[RequestT, ShowProgress], Awaitable[ReportT]]
+) -> Served:
+    """Bind an admin command to its handler.
+
+    The handler may raise a Refusal or Fault. It reports progress by calling its second argument.
+    """
+
+    async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
+        return await handler(decode_arguments(verb, arguments), show)
+
+    return Served(verb, perform)
+
+
+@attrs.define(eq=False)
+class _Latest:
+    """The most recent progress of a call. A new update replaces one that has not been sent yet."""
+
+    _progress: Progress = attrs.field(factory=lambda: Progress(0, 0, "", ""))
+    _news: trio.Event = attrs.field(factory=trio.Event)
+    _ended: trio.Event = attrs.field(factory=trio.Event)
+
+    def show(self, progress: Progress) -> None:
+        self._progress = progress
+        self._news.set()
+
+    def shown(self) -> Progress:
+        return self._progress
+
+    def end(self) -> None:
+        self._ended.set()
+        self._news.set()
+
+    async def next(self) -> Progress | None:
+        """Wait for a progress update or the heartbeat interval. Return None once the call has ended."""
+        with trio.move_on_after(PROGRESS_S):
+            await self._ended.wait()
+        with trio.move_on_after(HEARTBEAT_S):
+            await self._news.wait()
+        if self._ended.is_set():
+            return None
+        self._news = trio.Event()
+        return self._progress
+
+
+@attrs.define(eq=False)
+class _Caller:
+    """One admin connection: its framed stream and the peer's credentials."""
+
+    peer: Peer
+    permission: Permission
+    changes: trio.Nursery  # runs changes, which may outlive the call that started them
+    place: Place
+    _stream: trio.SocketStream
+    _reader: FrameReader = attrs.field(factory=lambda: FrameReader(body_max=CALL_BYTES_MAX, payload_max=0))
+    _waiting: list[Frame] = attrs.field(factory=list)
+
+    async def receive(self) -> Frame | None:
+        """Return the next call's frame, or None if the connection is closed or idle for too long.
+
+        Raises:
+            BadRequest: the data received is not a valid frame.
+        """
+        with trio.move_on_after(IDLE_S_MAX):
+            while not self._waiting:
+                space = self._reader.space()
+                try:
+                    count = await self._stream.socket.recv_into(space)
+                except ConnectionError:
+                    return None
+                if count == 0:
+                    return None
+                self._waiting.extend(self._reader.received(count))
+            return self._waiting.pop(0)
+        return None
+
+    async def send(self, correlation: int, answer: Answer) -> bool:
+        """Send a reply. Return False if the caller has disconnected or does not read it."""
+        body = encode_answer(answer)
+        if len(body) > ANSWER_BYTES_MAX:
+            error = ReplyTooLarge(
+                f"the reply is {len(body)} bytes, which exceeds the frame limit of {ANSWER_BYTES_MAX}"
+            )
+            body = encode_answer(failed(error))
+        try:
+            with trio.fail_after(SEND_S_MAX):
+                await self._stream.send_all(encode_header(correlation, len(body), 0) + body)
+        except (trio.BrokenResourceError, trio.TooSlowError):
+            return False
+        return True
+
+    async def wait_hung_up(self) -> bool:
+        """Return True when the caller disconnects, or False once it sends more data, which hides a disconnect."""
+        if self._waiting:
+            return False
+        try:
+            return await self._stream.socket.recv(1, trio.socket.MSG_PEEK) == b""
+        except ConnectionError:
+            return True
+
+
+class AdminGateway:
+    """The server for a given set of admin commands."""
+
+    def __init__(
+        self,
+        served: Iterable[Served],
+        *,
+        owner_uid: int,
+        peer_of: Callable[[trio.SocketStream], Peer],
+        audit: Callable[[AuditRecord], None],
+        wall_clock_ns: Callable[[], int],
+        patience: Patience,
+    ) -> None:
+        self._served = {one.verb.name: one for one in served}
+        self._owner_uid = owner_uid
+        self._peer_of = peer_of
+        self._audit = audit
+        self._wall_clock_ns = wall_clock_ns
+        self._patience = patience
+        self._places = {Permission.OWN: Places(CONNECTIONS_MAX), Permission.OBSERVE: Places(OBSERVERS_MAX)}
+        self._left = 0
+
+    async def run(self, listener: trio.SocketListener) -> None:
+        """Serve until cancelled. Closes the listener."""
+        async with listener, trio.open_nursery() as changes:
+
+            async def serve(stream: trio.SocketStream, place: Place) -> None:
+                peer = self._peer_of(stream)
+                try:
+                    async with stream:
+                        await self._serve_caller(_Caller(peer, self._permission(peer), changes, place, stream))
+                except BadRequest:
+                    return  # not our protocol, so the peer could not read a reply
+
+            await attend(listener, serve, lambda stream: self._places[self._permission(self._peer_of(stream))])
+
+    def _permission(self, peer: Peer) -> Permission:
+        """Return the peer's permission. The socket's file mode decides which users can connect at all."""
+        return Permission.OWN if peer.uid in {_ROOT_UID, self._owner_uid} else Permission.OBSERVE
+
+    async def _serve_caller(self, caller: _Caller) -> None:
+        while (frame := await caller.receive()) is not None and caller.place.hold():
+            try:
+                call = decode_call(frame.body)
+            except BadRequest as error:  # a client of another version: report the error, then disconnect
+                await caller.send(frame.correlation, failed(error))
+                return
+            if not await self._answer(caller, frame.correlation, call):
+                return
+            caller.place.rest()
+
+    async def _answer(self, caller: _Caller, correlation: int, call: Call) -> bool:
+        """Execute a call and send its reply. Return False if the connection should be closed."""
+        REQUEST_ID.set(secrets.token_hex(_REQUEST_ID_BYTES))
+        outcome = "interrupted"  # recorded if the daemon stops before the call ends
+        served = self._served.get(call.verb)
+        try:
+            answer = await self._perform(caller, correlation, call, served)
+            outcome = _outcome(answer)
+        finally:
+            self._audit(self._record(caller.peer, call, served, outcome))
+            REQUEST_ID.set("")
+        return answer is not None and await caller.send(correlation, answer)
+
+    def _record(self, peer: Peer, call: Call, served: Served | None, outcome: str) -> AuditRecord:
+        known = VERBS.get(call.verb) if served is None else served.verb
+        name = "unknown" if known is None else known.name  # never log text supplied by the caller
+        audit_class = VERBS["status"].audit if known is None else known.audit
+        return AuditRecord(self._wall_clock_ns(), peer.uid, peer.pid, name, audit_class, outcome)
+
+    async def _perform(
+        self, caller: _Caller, correlation: int, call: Call, served: Served | None
+    ) -> Result | Failed | None:
+        """Execute a call and return its reply, or None if the caller disconnected."""
+        if served is None:
+            return failed(UnknownVerb(f"this daemon does not support the command {call.verb!r}"))
+        if caller.permission < served.verb.permission:
+            return failed(_not_permitted(served.verb, caller))
+        if served.verb.streams:
+            return await self._stream(caller, correlation, served, call.arguments)
+        if served.verb.audit in {AuditClass.CHANGE, AuditClass.DESTRUCTIVE}:
+            return await self._change(caller, call, served)
+        return await self._patiently(served, call.arguments, _Latest())
+
+    async def _patiently(self, served: Served, arguments: msgspec.Raw, latest: _Latest) -> Result | Failed:
+        """Execute a call, cancelling it if the cluster cannot make progress."""
+        try:
+            return await self._patience.perform(lambda: _outcome_of(served, arguments, latest.show), latest.shown)
+        except Unreachable as failure:
+            return failed(_in_vain(served.verb, str(failure)))
+
+    async def _change(self, caller: _Caller, call: Call, served: Served) -> Result | Failed:
+        """Execute a change that keeps running if the wait is abandoned. Its late outcome is audited too."""
+        done, scope = trio.Event(), trio.CancelScope()
+        outcomes: list[Result | Failed] = []
+        why = ""
+
+        async def perform() -> None:
+            with scope:
+                outcomes.append(await _outcome_of(served, call.arguments, lambda _: None))
+            done.set()
+            if why:
+                self._left -= 1
+                outcome = _outcome(outcomes[0]) if outcomes else "interrupted"
+                self._audit(self._record(caller.peer, call, served, outcome))
+
+        caller.changes.start_soon(perform)
+        why = await self._patience.until(done, lambda: None)
+        if not why:
+            return outcomes[0]
+        self._left += 1
+        if self._left > LEFT_MAX:
+            scope.cancel()
+        return failed(_in_vain(served.verb, why))
+
+    async def _stream(
+        self, caller: _Caller, correlation: int, served: Served, arguments: msgspec.Raw
+    ) -> Result | Failed | None:
+        """Execute a long-running call, streaming its progress. Cancel it if the caller disconnects."""
+        latest = _Latest()
+        answer: Result | Failed | None = None
+        async with trio.open_nursery() as nursery:
+
+            async def send_progress() -> None:
+                while (progress := await latest.next()) is not None:
+                    if not await caller.send(correlation, progress):
+                        nursery.cancel_scope.cancel()
+
+            async def watch() -> None:
+                if await caller.wait_hung_up():
+                    nursery.cancel_scope.cancel()
+
+            async with trio.open_nursery() as sending:
+                sending.start_soon(send_progress)
+                nursery.start_soon(watch)
+                answer = await self._patiently(served, arguments, latest)
+                latest.end()  # cancelling the sender instead could leave a partial frame on the wire
+            nursery.cancel_scope.cancel()
+        return answer
+
+
+async def _outcome_of(served: Served, arguments: msgspec.Raw, show: ShowProgress) -> Result | Failed:
+    try:
+        report = await served.perform(arguments, show)
+    except DwError as error:
+        return failed(error)
+    invariant(isinstance(report, served.verb.report), "V4", served.verb.name)
+    return result(report)
+
+
+def _in_vain(verb: AnyVerb, why: str) -> Unreachable:
+    may_be = "" if verb.audit in {AuditClass.NONE, AuditClass.READ} else "; the change may still take effect later"
+    return Unreachable(f"{verb.name} cannot complete: {why}{may_be}")
+
+
+def _outcome(answer: Result | Failed | None) -> str:
+    if answer is None:
+        return "hung-up"
+    return answer.code if isinstance(answer, Failed) else "ok"
+
+
+def _not_permitted(verb: AnyVerb, caller: _Caller) -> NotPermitted:
+    return NotPermitted(
+        f"user {caller.peer.uid} has permission '{caller.permission.name.lower()}'; {verb.name} requires "
+        f"'{verb.permission.name.lower()}'"
+    )

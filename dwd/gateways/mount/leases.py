@@ -1,0 +1,123 @@
+"""Lease handling for mount requests: conflicts with queries, grants, and ordering of write-back changes."""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from dwd.gateways.mount.services import MountServices
+from dwd.model.errors import Overloaded
+from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId, SessionId
+from dwd.model.limits import NAME_BYTES_MAX
+from dwd.statemachine.namespace import leases, queries
+from dwd.statemachine.schema.records import LeaseStanding
+from dwd.statemachine.schema.state import State
+from dwd.wire import messages as wire
+
+_BARRED_MAX: Final = 256  # further queries are refused; a mount has at most 100 kernel requests in flight
+_NONE: Final = wire.Leased(NO_LEASE, (), ())
+
+
+def in_the_way(state: State, session: SessionId, query: wire.Request) -> set[LeaseId]:
+    """Return other sessions' write leases on the inodes that a query would return."""
+    if not leases.table(state).has_other_writers(session):
+        return set()
+    return leases.obstacles(state, session, _shown(state, query), to_write=False)
+
+
+def _shown(state: State, query: wire.Request) -> list[InodeNumber]:
+    match query:
+        case wire.Lookup():
+            return leases.at(state, query.parent, query.name)
+        case wire.ReadDirectory():
+            return [query.number, *queries.numbers_listed(state, query.number, query.cookie, query.entries_max)]
+        case wire.GetInode() | wire.Read() | wire.ReadHashes() | wire.GetXattr() | wire.ListXattrs():
+            return [query.number]
+        case _:
+            return []
+
+
+def granted(state: State, lease: LeaseId) -> wire.Leased:
+    """Build the reply to a lease request from the current inodes.
+
+    The outcome stored for a retry may be older than what the mount has seen since.
+    """
+    record = leases.table(state).by_id.get(lease)
+    if record is None or record.standing is not LeaseStanding.HELD:
+        return _NONE
+    inodes = (inode for inode in map(state.find_inode, record.numbers) if inode is not None)
+    short = tuple(inode for inode in inodes if len(inode.target) <= NAME_BYTES_MAX)  # so that the reply fits in a frame
+    return wire.Leased(lease, record.numbers, short, record.first, record.end)
+
+
+def standing(state: State, session: SessionId) -> wire.Standing:
+    """Return a session's held and recalled leases. The state must be up to date."""
+    own = [record for record in leases.table(state).by_id.values() if record.session == session]
+    held = tuple(record.id for record in own if record.standing is LeaseStanding.HELD)
+    return wire.Standing(held, tuple(record.id for record in own if record.standing is not LeaseStanding.HELD))
+
+
+class Barred:
+    """The queries of one connection that are blocked by other sessions' leases.
+
+    They do not count against the connection's in-flight limits, because the lease holders may be waiting for later
+    requests on the same connection. Each resumes when the connection has capacity for it.
+    """
+
+    def __init__(self, services: MountServices, *, is_full: Callable[[], bool], is_over: Callable[[], bool]) -> None:
+        self._services = services
+        self._is_full = is_full
+        self._is_over = is_over
+        self._count = 0
+
+    def add(self, session: SessionId, query: wire.Request, answer: Callable[[], None]) -> None:
+        """Call `answer` once no lease blocks the query. Raises Overloaded."""
+
+        def obstacles() -> set[LeaseId]:
+            return set() if self._is_over() else in_the_way(self._services.metadata.state, session, query)
+
+        def go_on() -> None:
+            if self._is_full() and not self._is_over():
+                raise Overloaded("the connection has too many requests in flight")
+            self._count -= 1
+            if not self._is_over():
+                answer()
+
+        if self._count >= _BARRED_MAX:
+            raise Overloaded(
+                f"{self._count} requests from this mount are waiting for leases held by other mounts; try again later"
+            )
+        self._services.mounts.recalling.when_clear(obstacles, go_on)
+        self._count += 1
+
+
+class Foreseen:
+    """The pending write-back changes of one connection. All other requests are ordered after them."""
+
+    def __init__(self) -> None:
+        self._submitted = 0
+        self._ended = 0
+        self._behind: deque[tuple[int, trio.Event]] = deque()  # bounded by the connection's in-flight limit
+
+    def go_before(self, request: wire.Request) -> bool:
+        """Return whether a request must wait for pending write-back changes.
+
+        Write-back changes do not wait for each other here: ordered batches preserve their order.
+        """
+        return self._ended < self._submitted and not (isinstance(request, wire.Mutate) and request.stamp)
+
+    def submitted(self) -> None:
+        """Record that a write-back change was submitted."""
+        self._submitted += 1
+
+    def ended(self) -> None:
+        """Record that the oldest pending change has completed."""
+        self._ended += 1
+        while self._behind and self._behind[0][0] <= self._ended:
+            self._behind.popleft()[1].set()
+
+    def all_ended(self) -> trio.Event:
+        """Return an event that is set when all currently pending changes have completed."""
+        self._behind.append((self._submitted, trio.Event()))
+        return self._behind[-1][1]

@@ -1,0 +1,103 @@
+"""Helpers for mount requests: queries served from the metadata state, space checks and replies."""
+
+import errno
+from collections.abc import Awaitable, Callable, Collection
+from operator import attrgetter
+from typing import Final, TypeAlias, assert_never
+
+from dwd.gateways.mount.services import MountServices
+from dwd.model.cluster import ReadLevel
+from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
+from dwd.model.ids import ROOT, InodeNumber, SessionId
+from dwd.statemachine.geo.realms import is_read_only
+from dwd.statemachine.namespace import queries
+from dwd.statemachine.schema.commands import FileData
+from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.wire import messages as wire
+
+_NUMBER: Final = attrgetter("number")
+# The requests served from the state, each with the inode whose read level applies.
+QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
+    wire.Lookup: attrgetter("parent"),
+    **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
+    wire.ReadHashes: _NUMBER,
+    wire.VolumeSpace: lambda _: ROOT,
+}
+
+
+AtOnce: TypeAlias = (
+    wire.Lookup
+    | wire.GetInode
+    | wire.ReadDirectory
+    | wire.ReadHashes
+    | wire.GetXattr
+    | wire.ListXattrs
+    | wire.VolumeSpace
+)
+
+
+def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None:
+    """Return the read level that a request requires, or None if the current state will do."""
+    about = QUERIES.get(type(request))
+    if about is not None:
+        return services.freshness.level(about(request))
+    return ReadLevel.STRONG if type(request) is wire.Renew else None
+
+
+def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query
+    """Return the reply to a query from the current state. Raises NamespaceRefusal."""
+    state = services.metadata.state
+    match query:
+        case wire.Lookup(parent=parent, name=name):
+            return wire.Found(queries.lookup(state, parent, name))
+        case wire.GetInode(number=number):
+            inode = state.find_inode(number)
+            return wire.Found(inode, inode is not None and is_read_only(state, inode))
+        case wire.ReadDirectory():
+            return wire.EntryRows(*queries.list_rows(state, query.number, query.cookie, query.entries_max))
+        case wire.ReadHashes(number=number, start=start):
+            return wire.Hashes(*queries.list_hashes(state, number, start), state.volume.seed)
+        case wire.GetXattr(number=number, name=name):
+            value = state.find_xattr(state.inode(number).number, name)
+            return failed(NamespaceRefusal(errno.ENODATA)) if value is None else wire.Value(value)
+        case wire.ListXattrs(number=number):
+            return wire.Names(tuple(queries.list_xattrs(state, number)))
+        case wire.VolumeSpace():
+            return wire.Space(services.space.total(), services.space.room().available, state.volume.inodes)
+        case _:
+            assert_never(query)
+
+
+def check_room(services: MountServices, session: SessionId, request: wire.Mutate) -> None:
+    """Raise NoSpace if there is no space for new metadata, unless the request is a retry of a completed one."""
+    try:
+        services.space.check_metadata()
+    except NoSpace:
+        if services.metadata.recalled(session, request.request) is None:
+            raise
+
+
+def changed(outcome: Outcome) -> wire.Reply:
+    """Convert an outcome to a mount protocol reply."""
+    return wire.Changed(outcome) if isinstance(outcome, Done) else failed(NamespaceRefusal(outcome.number))
+
+
+async def changed_later(outcome: Awaitable[Outcome]) -> wire.Reply:
+    """Wait for an outcome and convert it to a mount protocol reply."""
+    return changed(await outcome)
+
+
+def changes(files: Collection[FileData]) -> bool:
+    """Return whether a store changes more than access times, which never wait for replication."""
+    return any(data.ranges or data.inline or data.mtime is not None for data in files)
+
+
+def brings(query: wire.Request) -> int:
+    """Return the number of payload bytes to reserve for a query."""
+    return query.length if isinstance(query, wire.Read) else 0
+
+
+def failed(failure: DwError) -> wire.Failed:
+    """Convert an error to a mount protocol reply."""
+    number = failure.number if isinstance(failure, NamespaceRefusal) else failure.errno
+    return wire.Failed(failure.code, number, str(failure))

@@ -1,0 +1,445 @@
+"""The mount socket server: decodes frames, calls the services and sends replies. It holds no policy.
+
+All requests from one socket read form one proposal, and their immediate replies form one write. An operation that need
+not wait uses no task and no channel. Queries that need the state to be confirmed up to date wait together and are
+answered together.
+"""
+
+import errno
+from collections.abc import Awaitable
+from functools import partial
+from typing import Final, TypeAlias
+
+import trio
+
+from dwd.codec.buffer_pool import Buffer, joined
+from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.consensus.leader_term import ANYBODYS
+from dwd.files.mounts import Mount
+from dwd.gateways.mount.inflight import InHand
+from dwd.gateways.mount.leases import Barred, Foreseen, granted, in_the_way, standing
+from dwd.gateways.mount.queries import answer_to, brings, changed, changed_later, changes, check_room, level_of
+from dwd.gateways.mount.request_traces import RequestTraces
+from dwd.gateways.mount.services import MountServices
+from dwd.gateways.mount.strong_queries import Answer, StrongQueries
+from dwd.geo.replication.frozen_realms import NOT_AT_HOME
+from dwd.metadata.routing import Asked
+from dwd.model.cluster import ReadLevel
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
+from dwd.model.ids import LeaseId
+from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
+from dwd.net.accept_loop import attend
+from dwd.net.channel import Channel
+from dwd.net.connection_slots import Place, Places
+from dwd.segments.segments import PAYLOAD_SLACK
+from dwd.statemachine.geo.realms import as_told
+from dwd.statemachine.schema.commands import Link, MakeNode, SetXattr, StoreData
+from dwd.statemachine.schema.lease_commands import TakeLease
+from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+from dwd.wire import messages as wire
+from dwd.wire.checks import check_request
+
+_HELLO_S_MAX: Final = 10.0  # a silent connection must not occupy one of the CONNECTIONS_MAX slots
+_JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
+_Query: TypeAlias = tuple[Frame, wire.Request]
+_GATHERED_LEAST: Final = 16  # requests per read at which an extra event loop iteration is cheap by comparison
+_CHANGES: Final = (wire.Mutate, wire.Store)
+_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refused when metadata space is low
+
+
+async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
+    """Serve every mount that connects, until cancelled."""
+    places = Places(CONNECTIONS_MAX)
+    await attend(listener, lambda stream, place: MountConnection(stream, services, place).run(), lambda _: places)
+
+
+class MountConnection:
+    """The server side of one mount connection."""
+
+    def __init__(self, stream: trio.SocketStream, services: MountServices, place: Place) -> None:
+        self._pid = services.pid_of(stream)
+        self._hand: InHand = InHand(lambda: self._channel.waiting_bytes)
+        self._channel = Channel(stream, self._hand.ease)
+        self._services = services
+        self._place = place  # held from Hello until close, so a mount is never evicted
+        self._mount: Mount | None = None
+        self._greeted = False
+        self._in_turn = False  # the reader task is handling frames and will flush their replies
+        self._changes = False  # this turn contains a change for the log
+        self._submitted = False  # a submitted change has not been applied yet
+        self._is_awaited = False  # a request is waiting for that change to become durable
+        self._foreseen = Foreseen()
+        self._barred = Barred(services, is_full=self._hand.is_full, is_over=lambda: self._nursery is None)
+        self._stale: dict[ReadLevel, list[_Query]] = {}  # this turn's queries that need a fresher state
+        self._strong = StrongQueries(
+            services.strong, services.recent, self._answer, self._refuse, self._hand.until_room
+        )
+        self._nursery: trio.Nursery | None = None
+        self._traces = RequestTraces(services.tracing, lambda: self._mount.session if self._mount else b"")
+
+    async def run(self) -> None:
+        """Serve until either side closes the connection. Only exceptions caused by bugs propagate."""
+        try:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                nursery.start_soon(self._send)
+                nursery.start_soon(self._end_if_silent)
+                await self._read_frames()
+                nursery.cancel_scope.cancel()
+        finally:
+            self._nursery = None
+            if self._mount is not None:
+                self._services.mounts.disconnected(self._mount, self)
+            self._services.mounts.lasting.forget(self.push)
+            self._channel.close()
+
+    def push(self, message: wire.Push) -> None:
+        """Send an unsolicited message."""
+        self._answer(0, message)
+
+    def disconnect(self) -> None:
+        """Close the connection."""
+        if self._nursery is not None:
+            self._nursery.cancel_scope.cancel()
+
+    async def _send(self) -> None:
+        await self._channel.run()
+        self.disconnect()
+
+    async def _end_if_silent(self) -> None:
+        await trio.sleep(_HELLO_S_MAX)
+        if not self._greeted:
+            self.disconnect()
+
+    async def _read_frames(self) -> None:
+        reader = FrameReader(payload_max=0, slack=PAYLOAD_SLACK)
+        while True:
+            try:
+                count = await self._channel.receive_into(reader.space())
+                if self._mount is not None:  # accept payloads only after a successful Hello
+                    reader.payload_max = FRAME_PAYLOAD_BYTES_MAX
+                frames = reader.received(count) if count else []
+            except (OSError, trio.ClosedResourceError, BadRequest):
+                return
+            if not count or not await self._take_all(frames):
+                return
+
+    async def _take_all(self, frames: list[Frame]) -> bool:
+        """Handle the frames of one read, in one turn if limits allow. Return False to close the connection."""
+        sound = True
+        self._begin_turn()
+        for frame in frames:
+            if self._hand.is_full():
+                await self._end_turn()
+                self._begin_turn()
+            sound = self._take(frame)
+            if not sound:
+                break
+        if len(frames) >= _GATHERED_LEAST and not self._services.metadata.keeps_order:
+            await trio.lowlevel.cancel_shielded_checkpoint()  # let other mounts' changes join the same append
+        await self._end_turn()
+        return sound
+
+    def _begin_turn(self) -> None:
+        self._in_turn = True
+        self._services.metadata.syncs.gather()
+
+    async def _end_turn(self) -> None:
+        """Append to the log, flush replies, and wait until the connection is below its in-flight limits."""
+        metadata = self._services.metadata
+        self._ask_for_stale()
+        if self._is_awaited:
+            metadata.syncs.sync_beside(metadata.pump)
+        else:
+            metadata.pump()
+        metadata.syncs.sync_gathered()
+        self._submitted = self._is_awaited = False
+        self._in_turn = False
+        self._flush()
+        await self._hand.until_room()
+        brought, self._changes = self._changes, False
+        if brought and metadata.is_behind:
+            await metadata.catch_up()  # connections that only read skip this wait
+
+    def _take(self, frame: Frame) -> bool:
+        """Handle a request or start a task for it. Return False to close the connection."""
+        try:
+            request, context = wire.decode_traced(frame.body)
+        except BadRequest:
+            return False
+        if type(request) is wire.Hello:
+            if self._greeted or not self._place.hold():
+                return False
+            self._greeted = True
+            self._start(frame, self._hello(request))
+            return True
+        if (mount := self._mount) is None:
+            return False
+        if self._traces.is_on:
+            self._traces.came(frame.correlation, request, context)
+        if self._foreseen.go_before(request) and not self._services.metadata.keeps_order:
+            self._start(frame, self._behind(self._foreseen.all_ended(), frame, request, mount), frame.payload_length)
+        else:
+            self._perform(frame, request, mount, is_fresh=self._services.freshness.is_given)
+        return True
+
+    def _perform(self, frame: Frame, request: wire.Request, mount: Mount, *, is_fresh: bool) -> None:
+        traced = self._traces.enter(frame.correlation) if self._traces.traced else None
+        try:
+            check_request(request)
+            level = None if is_fresh else level_of(self._services, request)
+            realm = self._strong.realm_of(frame.correlation, request)
+            if realm is not None:
+                dispatch = partial(self._dispatch, frame, request, mount)
+                if self._nursery is not None:
+                    self._nursery.start_soon(self._strong.admit(frame.correlation, request, realm, dispatch))
+            elif level is None:
+                self._dispatch(frame, request, mount)
+            else:
+                self._stale.setdefault(level, []).append((frame, request))
+                self._hand.take(brings(request))
+        except DwError as failure:
+            self._refuse(frame.correlation, failure)
+        finally:
+            if traced is not None:
+                self._traces.leave(traced)
+
+    async def _behind(self, ended: trio.Event, frame: Frame, request: wire.Request, mount: Mount) -> None:
+        await ended.wait()
+        self._perform(frame, request, mount, is_fresh=False)
+        self._ask_for_stale()
+        self._services.metadata.pump()
+
+    def _ask_for_stale(self) -> None:
+        """Schedule this turn's deferred queries to run once the state is fresh enough."""
+        if not self._stale:
+            return
+        stale, self._stale = self._stale, {}
+        for level, waiting in stale.items():
+            refuse = partial(self._refuse_stale, waiting)
+            try:
+                self._services.freshness.when_fresh(level, partial(self._answer_stale, waiting), refuse)
+            except Overloaded:
+                refuse()
+
+    def _answer_stale(self, waiting: "list[_Query]") -> None:
+        self._end_waiting(waiting)
+        mount = self._mount
+        if self._nursery is None or mount is None:
+            return  # the mount has disconnected
+        in_turn, self._in_turn = self._in_turn, True
+        for frame, request in waiting:
+            self._perform(frame, request, mount, is_fresh=True)
+        self._end_answers(in_turn=in_turn)
+
+    def _refuse_stale(self, waiting: "list[_Query]") -> None:
+        self._end_waiting(waiting)
+        failure = Unreachable("no response from a cluster leader; see `dwd node ls`")
+        in_turn, self._in_turn = self._in_turn, True
+        for frame, _ in waiting:
+            self._refuse(frame.correlation, failure)
+        self._end_answers(in_turn=in_turn)
+
+    def _end_waiting(self, waiting: "list[_Query]") -> None:
+        """Release the queries' in-flight reservations. Those that go on to wait for disk are counted again."""
+        for _, request in waiting:
+            self._hand.give(brings(request))
+
+    def _end_answers(self, *, in_turn: bool) -> None:
+        self._in_turn = in_turn
+        if not in_turn:
+            self._flush()
+
+    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, C901 - one case per request
+        services, correlation = self._services, frame.correlation
+        state = services.metadata.state
+        if self._submitted and not isinstance(request, _CHANGES):
+            self._submitted = False
+            services.metadata.pump()  # read your writes, even within one socket read
+        if in_the_way(state, mount.session, request):
+            self._barred.add(mount.session, request, partial(self._perform, frame, request, mount, is_fresh=True))
+            return
+        match request:
+            case wire.Mutate():
+                self._mutate(frame, request, mount)
+            case wire.Read():
+                self._read(frame, request)
+            case wire.Store():
+                self._changes = self._submitted = True
+                self._store(frame, request, mount)
+            case wire.Renew():
+                self._answer(correlation, standing(state, mount.session))
+            case wire.Barrier():
+                self._answer_durable(correlation, wire.Acknowledged())
+            case wire.Release(numbers=numbers):
+                services.orphans.release(mount.session, numbers)
+                self._answer(correlation, wire.Acknowledged())
+            case wire.Recalled():
+                mount.recalled.set()
+                self._answer(correlation, wire.Acknowledged())
+            case wire.Measured():
+                services.mounts.measures.tell(mount.session, mount.label, request)
+                self._answer(correlation, wire.Acknowledged())
+            case wire.Spans(spans=spans, dropped=dropped):
+                services.tracing.told(mount.label, spans, dropped)
+                self._answer(correlation, wire.Acknowledged())
+            case wire.Goodbye():
+                self._start(frame, self._goodbye(mount))
+            case wire.Hello():
+                raise BadRequest("duplicate Hello")
+            case _:
+                self._answer(correlation, self._lasting(answer_to(services, request), mount))
+
+    def _lasting(self, answer: Answer, mount: Mount) -> Answer:
+        mounts = self._services.mounts
+        if type(answer) is not wire.Found or not mounts.lets_last(mount):
+            return answer
+        mounts.lasting.give(self.push)
+        return wire.Lasting(answer.inode)
+
+    async def _hello(self, hello: wire.Hello) -> wire.Reply:
+        check_request(hello)
+        self._mount, welcome = await self._services.mounts.hello(self, hello)
+        self._mount.pid = self._pid
+        return welcome
+
+    async def _goodbye(self, mount: Mount) -> wire.Reply:
+        mount.peer = None  # so that closing the session does not cut off the reply
+        self._mount = None
+        await self._services.mounts.close(mount)
+        return wire.Acknowledged()
+
+    def _mutate(self, frame: Frame, request: wire.Mutate, mount: Mount) -> None:
+        services, operation, kind = self._services, request.operation, type(request.operation)
+        self._changes = self._submitted = True
+        if kind is LeaveWhiteout and not services.mounts.leaves_whiteouts:
+            raise NamespaceRefusal(errno.EINVAL, "whiteouts are not supported in a cluster")
+        if kind is TakeLease and not services.mounts.grants_leases:
+            raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
+        if services.forwarding.is_sent(operation):
+            self._start(frame, changed_later(services.forwarding.change(mount.session, request)))
+            return
+        if kind in _GROWING:
+            check_room(services, mount.session, request)
+        asked = Asked(operation, mount.session, request.request, request.answered, ANYBODYS, request.stamp)
+        services.mounts.recalling.submit(asked, partial(self._mutated, frame, request))
+        if request.stamp:
+            self._foreseen.submitted()
+
+    def _mutated(self, frame: Frame, request: wire.Mutate, outcome: Outcome) -> None:
+        state = self._services.metadata.state
+        if request.stamp:
+            self._foreseen.ended()
+        if type(request.operation) is TakeLease and isinstance(outcome, Done):
+            self._answer(frame.correlation, granted(state, LeaseId(outcome.value)))
+        elif self._services.levels.is_far(outcome):
+            self._start(frame, self._answer_far(outcome, wire.Changed(outcome)))
+        elif outcome == NOT_AT_HOME and not request.stamp:
+            self._start(frame, changed_later(self._services.forwarding.declined(request.operation)))
+        else:
+            self._answer(frame.correlation, changed(as_told(state, request.operation, outcome)))
+
+    async def _answer_far(self, outcome: Done, reply: wire.Reply) -> wire.Reply:
+        await self._services.levels.reached(outcome)
+        return reply
+
+    def _read(self, frame: Frame, request: wire.Read) -> None:
+        data = self._services.reader.read_nowait(request.number, request.offset, request.length)
+        if data is not None:
+            self._answer(frame.correlation, wire.Bytes(), data)
+            return
+
+        async def read() -> None:
+            pieces = await self._services.reader.read_pieces(request.number, request.offset, request.length)
+            self._answer(frame.correlation, wire.Bytes(), *pieces)
+
+        self._start(frame, read(), request.length)
+
+    def _store(self, frame: Frame, request: wire.Store, mount: Mount) -> None:
+        writer = self._services.writer
+
+        def done(outcome: Outcome) -> None:
+            if isinstance(outcome, Refused) or outcome.value:  # value: files whose primary region is remote
+                refusal = outcome if isinstance(outcome, Refused) else NOT_AT_HOME
+                if refusal == NOT_AT_HOME and not is_sent:
+                    self._start(frame, changed_later(forwarding.declined(StoreData(None, request.files))))
+                else:
+                    self._answer(frame.correlation, changed(refusal))
+                return
+            reply = wire.Stored(outcome.inodes, self._services.space.room().available)
+            if changes(request.files) and not is_sent and self._services.levels.is_far(outcome):
+                self._start(frame, self._answer_far(outcome, reply))
+            elif request.durable:
+                self._answer_durable(frame.correlation, reply)
+            else:
+                self._answer(frame.correlation, reply)
+
+        forwarding = self._services.forwarding
+        is_sent = forwarding.is_sent(StoreData(None, request.files))
+        if not (is_sent or frame.payload_length):
+            writer.store_inline(mount.session, request, done)
+            self._is_awaited |= request.durable
+            return
+
+        async def store() -> None:
+            if is_sent:
+                data = bytes(memoryview(frame.payload)[: frame.payload_length])
+                done(await forwarding.store(mount.session, request, data))
+            else:
+                done(await writer.store(mount.session, request, frame.payload, frame.payload_length))
+
+        self._start(frame, store(), frame.payload_length)
+
+    def _answer_durable(self, correlation: int, reply: wire.Reply) -> None:
+        """Send the reply once all changes so far are durable."""
+
+        def durable() -> None:
+            self._hand.give()
+            self._answer(correlation, reply)
+
+        self._hand.take()
+        if self._services.space.is_roomy:
+            self._services.metadata.haste.note()
+        self._services.metadata.when_durable(durable)
+
+    def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:
+        """Start a task that runs `work` and replies to the frame."""
+
+        async def answer() -> None:
+            try:
+                reply = await work
+                if reply is not None:
+                    self._answer(frame.correlation, reply)
+            except DwError as failure:
+                self._refuse(frame.correlation, failure)
+            finally:
+                self._hand.give(held_bytes)
+
+        self._hand.take(held_bytes)
+        if self._nursery is not None:
+            self._nursery.start_soon(answer)
+
+    def _refuse(self, correlation: int, failure: DwError) -> None:
+        self._answer(correlation, self._traces.failed(correlation, failure))
+
+    def _answer(self, correlation: int, message: Answer, *payload: Buffer) -> None:
+        if correlation in self._strong.held:
+            self._strong.hold(correlation, message, joined(payload))
+            return
+        if self._traces.is_on:
+            self._traces.answered(correlation, message)
+        body, length = wire.encode_message(message), sum(map(len, payload)) if payload else 0
+        header = encode_header(correlation, len(body), length)
+        if not 0 < length <= _JOIN_BYTES_MAX:
+            self._channel.put(header + body, *payload)
+        else:
+            self._channel.put(b"".join((header, body, *payload)))
+        if not self._in_turn:
+            self._services.metadata.when_told(self._flush)
+
+    def _flush(self) -> None:
+        try:
+            self._channel.flush()
+        except OSError:
+            self.disconnect()

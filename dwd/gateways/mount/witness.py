@@ -1,0 +1,40 @@
+"""The mount socket of a witness node, which rejects every mount with an explanation.
+
+Without a socket, a mount would try to start a daemon, find the data directory locked, and wait.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from dwd.codec.frame import FrameReader, encode_header
+from dwd.gateways.mount.queries import failed
+from dwd.model.errors import BadConfig, BadRequest
+from dwd.model.limits import CONNECTIONS_MAX
+from dwd.net.accept_loop import attend
+from dwd.net.connection_slots import Places
+from dwd.wire.messages import encode_message
+
+_HELLO_S_MAX: Final = 10.0
+
+
+async def refuse_mounts(listener: trio.SocketListener, data: Path) -> None:
+    """Reject mounts until cancelled. `data` is the data directory."""
+    refusal = BadConfig(
+        f"the node in {data} is a witness and does not serve mounts: mount through a node that has bricks"
+    )
+    body, places = encode_message(failed(refusal)), Places(CONNECTIONS_MAX)
+    await attend(listener, lambda stream, _: _answer_greeting(stream, body), lambda _: places)
+
+
+async def _answer_greeting(stream: trio.SocketStream, body: bytes) -> None:
+    """Read the Hello, then send the refusal. Closing with unread data would discard the reply."""
+    reader = FrameReader(payload_max=0)
+    async with stream:
+        with suppress(OSError, trio.BrokenResourceError, BadRequest), trio.move_on_after(_HELLO_S_MAX):
+            while count := await stream.socket.recv_into(reader.space()):
+                if frames := reader.received(count):
+                    await stream.send_all(encode_header(frames[0].correlation, len(body), 0) + body)
+                    return

@@ -1,0 +1,139 @@
+"""The web UI of `dwd ui`: static files, browser login and a stream of live updates.
+
+The static files are public; node data requires a session cookie. At most LISTENERS_MAX browsers receive updates at
+once, which leaves connections for other requests. Each gets at most one update per second, and fewer if building an
+update takes more than 1/50 of the interval. The content security policy blocks scripts, styles and connections from
+other origins.
+"""
+
+from collections.abc import Callable
+from http import HTTPStatus
+from importlib import resources
+from typing import Final
+
+import attrs
+import msgspec
+import trio
+
+from dwd.gateways.web.http import Asked, Flow, Page, plain
+from dwd.gateways.web.logins import SESSION_S, Logins
+from dwd.wire.admin.reports_overview import OverviewReport
+
+ROOT: Final = "/ui/"
+LOGIN_PATH: Final = "/ui/login"
+SESSION_PATH: Final = "/ui/session"
+EVENTS_PATH: Final = "/ui/events"
+LOGIN_HEADER: Final = "x-dwfs-login"  # a cross-origin page cannot send this header without CORS permission
+LISTENERS_MAX: Final = 8  # further ones are refused; the server allows 32 connections
+_EVERY_S: Final = 1.0
+_SHARE: Final = 50
+_KINDS: Final = {
+    "html": "text/html; charset=utf-8",
+    "css": "text/css; charset=utf-8",
+    "js": "text/javascript; charset=utf-8",
+    "svg": "image/svg+xml",
+}
+FILES: Final = (
+    *("index.html", "icon.svg", "style.css"),
+    *("app.js", "charts.js", "dom.js", "figures.js", "sections.js"),
+)
+_POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'; trusted-types 'none'"
+)
+_STRICT: Final = (
+    ("Content-Security-Policy", _POLICY),
+    ("Cross-Origin-Opener-Policy", "same-origin"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Referrer-Policy", "no-referrer"),
+    ("X-Frame-Options", "DENY"),
+)
+
+
+@attrs.define(eq=False)
+class Dashboard:
+    """The handler for all paths under ROOT."""
+
+    overview: Callable[[float], OverviewReport]  # includes the samples taken after the given time
+    logins: Logins
+    cookie: str  # cookie name; unique per node, because all ports of a host share cookies
+    _listeners: int = attrs.field(default=0, init=False)
+
+    async def answer(self, asked: Asked) -> Page | Flow:
+        """Return the response to a request."""
+        if asked.path == LOGIN_PATH:
+            page: Page | Flow = self._login(asked)
+        elif asked.path == SESSION_PATH:
+            page = Page(HTTPStatus.OK, msgspec.json.encode({"open": self._may_read(asked)}), "application/json")
+        elif asked.path == EVENTS_PATH:
+            page = self._events(asked)
+        elif asked.path == ROOT.rstrip("/"):
+            page = attrs.evolve(plain(HTTPStatus.PERMANENT_REDIRECT), headers=(("Location", ROOT),))
+        else:
+            page = await self._file(asked.path.removeprefix(ROOT) or FILES[0])
+        return attrs.evolve(page, headers=(*page.headers, *_STRICT))
+
+    async def _file(self, name: str) -> Page:
+        if name not in FILES:
+            return plain(HTTPStatus.NOT_FOUND)
+        body = await trio.to_thread.run_sync((resources.files("dwd.gateways.web") / "page" / name).read_bytes)
+        return Page(HTTPStatus.OK, body, _KINDS[name.rpartition(".")[2]])
+
+    def _login(self, asked: Asked) -> Page:
+        given = self.logins.enter(asked.headers.get(LOGIN_HEADER, "")) if _is_own(asked) else None
+        if given is None:
+            return plain(
+                HTTPStatus.FORBIDDEN, "this login link has expired or was already used: run dwd ui to get a new one"
+            )
+        cookie = f"{self.cookie}={given}; Path={ROOT}; Max-Age={SESSION_S:.0f}; HttpOnly; SameSite=Strict"
+        return attrs.evolve(plain(HTTPStatus.OK), headers=(("Set-Cookie", cookie),))
+
+    def _events(self, asked: Asked) -> Page | Flow:
+        if not self._may_read(asked):
+            return plain(HTTPStatus.UNAUTHORIZED, "not logged in: run dwd ui to get a login link")
+        if self._listeners >= LISTENERS_MAX:
+            return plain(
+                HTTPStatus.SERVICE_UNAVAILABLE, f"the limit of {LISTENERS_MAX} connected browsers has been reached"
+            )
+        self._listeners += 1
+        telling = _Telling(self.overview, _since(asked))
+        return Flow(telling.part, "text/event-stream", self._left)
+
+    def _left(self) -> None:
+        self._listeners -= 1
+
+    def _may_read(self, asked: Asked) -> bool:
+        pairs = (pair.strip().partition("=") for pair in asked.headers.get("cookie", "").split(";"))
+        return _is_own(asked) and any(name == self.cookie and self.logins.admits(value) for name, _, value in pairs)
+
+
+class _Telling:
+    """The event stream of one browser: each event has the current state and the samples not yet sent."""
+
+    def __init__(self, overview: Callable[[float], OverviewReport], since: float) -> None:
+        self._overview = overview
+        self._since = since
+        self._pause_s = 0.0
+
+    async def part(self) -> bytes:
+        """Return the next event. Its id is the last sample's time, which the browser sends when it reconnects."""
+        await trio.sleep(self._pause_s)
+        begun = trio.current_time()
+        report = self._overview(self._since)
+        body = msgspec.json.encode(report)  # a single line, because JSON escapes newlines
+        self._since = max((self._since, *report.samples.time[-1:]))
+        self._pause_s = max(_EVERY_S, _SHARE * (trio.current_time() - begun))
+        return b"id: %r\ndata: %s\n\n" % (self._since, body)
+
+
+def _since(asked: Asked) -> float:
+    try:
+        return max(0.0, float(asked.headers.get("last-event-id", "0")))
+    except ValueError:
+        return 0.0
+
+
+def _is_own(asked: Asked) -> bool:
+    """Return whether the request is same-origin or user-initiated, by a header that pages cannot forge."""
+    return asked.headers.get("sec-fetch-site", "none") in {"same-origin", "none"}

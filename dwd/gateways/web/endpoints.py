@@ -1,0 +1,80 @@
+"""The HTTP endpoints of a node: /metrics, /healthz, /readyz and, on loopback, the web UI.
+
+On a non-loopback address /metrics requires the token; readiness is public. On loopback the Host header must name the
+loopback address. This prevents DNS rebinding, in which a web page reads these endpoints through the user's browser
+under a name that resolves to 127.0.0.1.
+"""
+
+from collections.abc import Callable, Sequence
+from hmac import compare_digest
+from http import HTTPStatus
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.gateways.web.dashboard import ROOT, Dashboard
+from dwd.gateways.web.http import Asked, Flow, Page, plain
+from dwd.model.cluster import Address
+from dwd.wire.metric import Reading
+
+METRICS_PATH: Final = "/metrics"
+ALIVE_PATH: Final = "/healthz"  # the process responds
+READY_PATH: Final = "/readyz"  # the node serves files
+
+
+@attrs.frozen
+class Observation:
+    """The request handler for the monitoring endpoints (see dwd.gateways.web.http.Answer)."""
+
+    readings: Callable[[], Sequence[Reading]]
+    unready: Callable[[], Sequence[str]]  # the reasons why the node is not ready
+    is_local: bool  # listening on loopback only
+    token: str | None  # None: no authentication
+    dashboard: Dashboard | None = None  # None: the web UI is disabled
+
+    async def answer(self, asked: Asked) -> Page | Flow:
+        """Return the response to a request."""
+        if self.is_local and not Address(_host(asked), 0).is_loopback:
+            return plain(HTTPStatus.MISDIRECTED_REQUEST, "invalid Host header: use localhost to reach this address")
+        if asked.path == ALIVE_PATH:
+            return plain(HTTPStatus.OK, "alive")
+        if asked.path == READY_PATH:
+            return self._ready()
+        if self.dashboard is not None and f"{asked.path}/".startswith(ROOT):
+            return await self.dashboard.answer(asked)
+        if asked.path != METRICS_PATH:
+            return plain(HTTPStatus.NOT_FOUND)
+        return await self._metrics(asked)
+
+    def _ready(self) -> Page:
+        reasons = self.unready()
+        if reasons:
+            return plain(HTTPStatus.SERVICE_UNAVAILABLE, f"not ready: {'; '.join(reasons)}")
+        return plain(HTTPStatus.OK, "ready")
+
+    def _may_read(self, asked: Asked) -> bool:
+        if self.token is None:
+            return True
+        given = asked.headers.get("authorization", "").encode("latin-1")
+        return compare_digest(given, f"Bearer {self.token}".encode())
+
+    async def _metrics(self, asked: Asked) -> Page:
+        """Collect the readings without yielding, then render them in a worker thread."""
+        if not self._may_read(asked):
+            return attrs.evolve(plain(HTTPStatus.UNAUTHORIZED), headers=(("WWW-Authenticate", "Bearer"),))
+        readings, accept = self.readings(), asked.headers.get("accept", "")
+        body, kind = await trio.to_thread.run_sync(_page, readings, accept)
+        return Page(HTTPStatus.OK, body, kind)
+
+
+def _page(readings: Sequence[Reading], accept: str) -> tuple[bytes, str]:
+    from dwd.gateways.web.metrics_page import metrics_page  # noqa: PLC0415 - slow to import
+
+    return metrics_page(readings, accept)
+
+
+def _host(asked: Asked) -> str:
+    """Return the Host header without the port."""
+    host = asked.headers.get("host", "")
+    return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]

@@ -1,0 +1,1 @@
+"""Lists and resolves conflicts between regions."""

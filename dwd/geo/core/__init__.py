@@ -1,0 +1,1 @@
+"""Pure geo-replication logic that runs outside the state machine."""

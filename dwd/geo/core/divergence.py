@@ -1,0 +1,92 @@
+"""Divergent changes: those that a realm's new primary never received from the old one.
+
+The old primary did not ship them, or shipped them only to other regions. The caller exports the affected files before a
+full resync replaces them with the new primary's rows. The state must not change during these queries, so pass a
+snapshot.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.inode import Inode
+from dwd.model.region import RegionId
+from dwd.model.segment import NOWHERE
+from dwd.statemachine.geo import outbox
+from dwd.statemachine.geo.outbox import OutboxRecord
+from dwd.statemachine.namespace.queries import extents_within
+from dwd.statemachine.schema import keys, records, region_rows
+from dwd.statemachine.schema.commands import MakeNode, SetAttributes, Shippable, StoreData
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.state import State
+
+
+def unshipped(state: State, realm: RealmRecord) -> Iterator[tuple[LogIndex, OutboxRecord]]:
+    """Yield, in order, the local commands that the new primary never received and that are still in the outbox.
+
+    Commands of other realms are included, because a row names only the realm that its first file had at the time, and
+    that file may have been split off since.
+    """
+    if realm.stray is not None:
+        yield from outbox.shipped(state, realm.stray, 0, state.volume.outbox_bytes + 1)
+
+
+def to_keep(state: State, realm: RealmRecord) -> set[InodeNumber]:
+    """Return the local files whose data or link target the new primary may lack.
+
+    On the old primary, the outbox identifies them exactly. In other regions, or if outbox rows were dropped, the result
+    is every file changed since the point of divergence, some of which may be identical on the new primary. The same
+    applies if the group has a witness, from which the new primary may have received writes without their data.
+    """
+    if realm.stray is None:
+        return set()
+    has_witness = any(one.witness for one in region_rows.regions(state))
+    if realm.strays_are_ours and not has_witness and outbox.reaches_back(state, realm.stray):
+        numbers = {number for _, row in unshipped(state, realm) for number in _written(row.operation)}
+        found: Iterable[Inode | None] = map(state.find_inode, numbers)
+    else:
+        found = changed_since(state, realm)
+    return {inode.number for inode in found if inode and _is_stray(inode, realm) and not inode.is_directory}
+
+
+def has_any(state: State, home: RegionId) -> bool:
+    """Return whether this region may have divergent changes in any realm of primary `home`."""
+    return any(one.home == home and one.stray is not None for one in region_rows.realms(state).values())
+
+
+def overlaid(state: State, home: RegionId, data: StoreData) -> set[InodeNumber]:
+    """Return the files in which a resync step writes placeholders over local data that may be the only copy.
+
+    A new primary may have received a write without its data. All its realms count, because it may have split the file
+    off since.
+    """
+    if not has_any(state, home):
+        return set()
+    return {
+        file.number
+        for file in data.files
+        for offset, length, at in file.ranges
+        if at == NOWHERE
+        and not all(extent.missing for _, extent in extents_within(state, file.number, offset, offset + length))
+    }
+
+
+def changed_since(state: State, realm: RealmRecord) -> Iterator[Inode]:
+    """Yield the inodes of a realm, including directories, that changed locally after the point of divergence."""
+    every = (records.INODE.decode(raw) for _, raw in state.store.range(*keys.table(b"I")))
+    return (inode for inode in every if _is_stray(inode, realm))
+
+
+def _is_stray(inode: Inode, realm: RealmRecord) -> bool:
+    return realm.stray is not None and inode.links > 0 and inode.realm == realm.id and inode.changed > realm.stray
+
+
+def _written(operation: Shippable) -> tuple[InodeNumber, ...]:
+    match operation:
+        case MakeNode(number=number):
+            return (number,)
+        case SetAttributes(number=number, size=size) if size is not None:
+            return (number,)
+        case StoreData(files=files):
+            return tuple(file.number for file in files if file.ranges or file.inline)  # skip timestamp-only updates
+        case _:
+            return ()

@@ -1,0 +1,264 @@
+"""Planner for fetching a remote region's outbox.
+
+Entries are requested in order, their file data is fetched concurrently, and they are logged in order.
+
+The only cursor is the one in the replicated state (`RegionRecord.applied`). After a lost, duplicated or delayed
+message, or a crash at any point, something may at worst be fetched twice. Nothing is logged twice or out of order, and
+no command is logged before its data is stored locally. Work in flight is limited in both entries and bytes. Times are
+in seconds.
+
+When writers wait for this region's acknowledgment, several long-poll requests are kept pending at the source, so that a
+change is sent immediately (ADR 26). The requests form one stream, in which each reply continues from the previous one.
+If a request fails, a new stream starts. Requests are also pipelined while there is a large backlog (ADR 28).
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import Enum, auto
+from typing import Final, TypeAlias
+
+import attrs
+
+from dwd.model.ids import LogIndex
+from dwd.model.units import MIB
+from dwd.statemachine.schema.commands import Shipped, StoreData
+
+ROWS_MAX: Final = 4096  # backpressure: no more requests while this many entries are unlogged
+ASKS_MAX: Final = 16  # backpressure: concurrent requests, even if the source allows more
+ASKS_BEHIND: Final = 4  # concurrent requests during a backlog: enough for 50 MiB/s at 80 ms round trip
+FETCHES_MAX: Final = 32  # backpressure: concurrent segment fetches
+FETCH_BYTES_MAX: Final = 32 * MIB  # backpressure: total size of those segments
+LOG_ROWS_MAX: Final = 512  # entries per log command; the rest go into the next one
+LOG_BYTES_MAX: Final = 1 * MIB  # bytes per log command, which must fit in one log append
+REST_S_MIN: Final = 0.1  # backoff after the first failure; doubles with each further failure
+REST_S_MAX: Final = 5.0
+_ROW_BYTES: Final = 256  # estimated size of each command, range or inline piece
+
+
+@attrs.frozen
+class Ask:
+    """Effect: request the entries after `after`. The source replies as soon as there are any."""
+
+    after: LogIndex
+    stream: int = 0  # number of earlier streams
+
+
+@attrs.frozen
+class Page:
+    """A reply containing all entries after `after`, up to `upto`."""
+
+    after: LogIndex
+    entries: Sequence[Shipped]
+    upto: LogIndex
+
+
+@attrs.frozen
+class Fetch:
+    """Effect: fetch a command's file data and store it durably in this region."""
+
+    entry: Shipped
+
+
+@attrs.frozen
+class Log:
+    """Effect: log these entries, whose file data is already stored locally."""
+
+    after: LogIndex
+    entries: tuple[Shipped, ...]
+    upto: LogIndex  # the cursor afterward
+
+
+Effect: TypeAlias = Ask | Fetch | Log
+
+
+class _Bytes(Enum):
+    """The fetch state of a command's file data. A command without data is HERE."""
+
+    THERE = auto()
+    COMING = auto()
+    HERE = auto()
+
+
+@attrs.define(eq=False)
+class _Row:
+    upto: LogIndex
+    entry: Shipped | None  # None: advances the cursor over a range without entries
+    bytes: _Bytes = _Bytes.HERE
+
+    @property
+    def size(self) -> int:
+        """The size of the entry's segment in bytes, or 0 if it has none."""
+        return 0 if self.entry is None else bytes_of(self.entry)
+
+
+class Pull:
+    """Fetch planner for one remote region, valid until the replicated cursor changes unexpectedly."""
+
+    def __init__(self, cursor: LogIndex, *, without_bytes: bool = False, until: LogIndex | None = None) -> None:
+        """Start fetching after `cursor`.
+
+        With `without_bytes`, only commands are fetched, as a witness requires. `until` is the index that a full resync
+        covers. The resync omits changes to active-active realms, so only those are fetched, up to that index.
+        """
+        self.until = until
+        self.cursor = cursor
+        self._without_bytes = without_bytes
+        self.is_over = False  # the caller must start a new planner from the replicated state
+        self.rest_s = 0.0  # backoff to wait after a failure before starting anything else
+        self._rows: deque[_Row] = deque()
+        self._asked: list[Ask] = []
+        self._early: dict[LogIndex, Page] = {}  # replies received out of order, by start index
+        self._stream = 0
+        self._window = 1
+        self._logging = False
+        self._failures = 0
+
+    @property
+    def unlogged(self) -> Iterator[Shipped]:
+        """The entries that have been received but not yet applied."""
+        return (row.entry for row in self._rows if row.entry is not None)
+
+    @property
+    def last(self) -> LogIndex:
+        """The highest index received without a gap."""
+        return self._rows[-1].upto if self._rows else self.cursor
+
+    def awaits(self, ask: Ask) -> bool:
+        """Return whether a reply to `ask` is still expected."""
+        return ask in self._asked
+
+    def next(self, waits: Callable[[Shipped], bool] = lambda _: False) -> list[Effect]:
+        """Return the effects to start now.
+
+        The caller must report the result of each effect exactly once, through `fed`, `fetched`, `logged` or `failed`.
+        `waits` tells whether a command depends on a change from a third region that has not arrived yet.
+        """
+        if self.is_over or self.rest_s:
+            return []
+        effects: list[Effect] = [*self._fetches()]
+        rows = () if self._logging else tuple(_at_once(_ready(self._rows, waits)))
+        if rows and rows[-1].upto > self.cursor:
+            self._logging = True
+            entries = tuple(row.entry for row in rows if row.entry is not None)
+            effects.append(Log(self.cursor, entries, rows[-1].upto))
+        if len(self._rows) < ROWS_MAX and self.last != self.until:
+            asks = [Ask(self.last, self._stream)] * (self._window - len(self._asked) - len(self._early))
+            self._asked += asks
+            effects += asks
+        return effects
+
+    def _fetches(self) -> Iterator[Fetch]:
+        coming = [row.size for row in self._rows if row.bytes is _Bytes.COMING]
+        count, total = len(coming), sum(coming)
+        for row in self._rows:
+            if row.entry is None or row.bytes is not _Bytes.THERE:
+                continue
+            if count >= FETCHES_MAX or (count and total + row.size > FETCH_BYTES_MAX):
+                return
+            row.bytes, count, total = _Bytes.COMING, count + 1, total + row.size
+            yield Fetch(row.entry)
+
+    def fed(self, ask: Ask, page: Page, window: int = 1) -> None:
+        """Handle a reply, ignoring it if unexpected. `window` is how many pending requests the source allows."""
+        if not self.awaits(ask):
+            return
+        self._asked.remove(ask)
+        self._window, self._failures = max(1, min(window, ASKS_MAX)), 0
+        if page.after <= self.last:
+            self._take(page)
+        elif page.upto > page.after:
+            self._early[page.after] = page
+        while self._early and min(self._early) <= self.last:
+            self._take(self._early.pop(min(self._early)))
+        if self._early and not self._asked:  # the gap will never be filled
+            self._begin_stream()
+
+    def _begin_stream(self) -> None:
+        self._asked, self._early, self._stream, self._window = [], {}, self._stream + 1, 1
+
+    def _take(self, page: Page) -> None:
+        last, upto = self.last, page.upto
+        entries = [entry for entry in page.entries if entry.index > last]
+        if self.until is not None:
+            upto = self.until if upto == page.after else min(upto, self.until)
+            entries = [entry for entry in entries if entry.meant is not None and entry.index <= upto]
+        for entry in entries:
+            is_there = bytes_of(entry) and not self._without_bytes
+            self._rows.append(_Row(entry.index, entry, _Bytes.THERE if is_there else _Bytes.HERE))
+        if upto > self.last:
+            self._rows.append(_Row(upto, None))
+
+    def fetched(self, index: LogIndex) -> None:
+        """Record that the file data of the command at `index` is stored locally."""
+        row = self._coming(index)
+        if row is not None:
+            row.bytes, self._failures = _Bytes.HERE, 0
+
+    def _coming(self, index: LogIndex) -> _Row | None:
+        return next((row for row in self._rows if row.upto == index and row.bytes is _Bytes.COMING), None)
+
+    def logged(self, upto: LogIndex, cursor: LogIndex) -> None:
+        """Record that a `Log` effect was applied, had no effect or was refused, leaving the state at `cursor`."""
+        self._logging = False
+        if cursor != upto:  # another leader got there first, or a full resync has started
+            self.is_over = True
+            return
+        while self._rows and self._rows[0].upto <= cursor:
+            self._rows.popleft()
+        self.cursor = cursor
+        self.is_over |= cursor == self.until
+
+    def failed(self, effect: Ask | Fetch) -> None:
+        """Record a failed effect, which is retried with exponential backoff."""
+        if isinstance(effect, Ask):
+            if not self.awaits(effect):
+                return
+            self._begin_stream()
+        else:
+            row = self._coming(effect.entry.index)
+            if row is not None:
+                row.bytes = _Bytes.THERE
+        if not self.rest_s:  # concurrent failures count as one
+            self.rest_s = min(REST_S_MIN * 2**self._failures, REST_S_MAX)
+            self._failures = min(self._failures + 1, 16)
+
+    def rested(self) -> None:
+        """Record that the backoff `rest_s` has elapsed."""
+        self.rest_s = 0.0
+
+
+def bytes_of(entry: Shipped) -> int:
+    """Return the length of the segment that a command references, or 0 if there is none."""
+    operation = entry.operation
+    return operation.segment.length if isinstance(operation, StoreData) and operation.segment is not None else 0
+
+
+def _ready(rows: Iterable[_Row], waits: Callable[[Shipped], bool]) -> Iterator[_Row]:
+    """Yield the leading rows whose file data and other dependencies are available."""
+    for row in rows:
+        if row.bytes is not _Bytes.HERE:
+            return
+        if row.entry is not None and waits(row.entry):
+            yield _Row(LogIndex(row.upto - 1), None)  # the dependency may itself wait for this position
+            return
+        yield row
+
+
+def _at_once(rows: Iterable[_Row]) -> Iterator[_Row]:
+    """Yield as many rows as fit in one log command."""
+    left = LOG_BYTES_MAX
+    for count, row in enumerate(rows):
+        size = 0 if row.entry is None else _weight(row.entry)
+        if count >= LOG_ROWS_MAX or (count and size > left):
+            return
+        left -= size
+        yield row
+
+
+def _weight(entry: Shipped) -> int:
+    """Estimate the entry's size in the log, in bytes."""
+    operation = entry.operation
+    if not isinstance(operation, StoreData):
+        return 4 * _ROW_BYTES + len(getattr(operation, "value", b"")) + len(getattr(operation, "target", b""))
+    inline = sum(len(raw) for file in operation.files for _, raw in file.inline)
+    return inline + _ROW_BYTES * (1 + sum(1 + len(file.ranges) + len(file.inline) for file in operation.files))

@@ -1,0 +1,249 @@
+"""The source side of a full resync: replies of bounded size, all computed from one snapshot."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cache, partial
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from dwd.model.errors import BadRequest
+from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex, SegmentId
+from dwd.model.inode import Inode
+from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.region import RealmId
+from dwd.model.segment import Extent
+from dwd.statemachine.geo import merge, merkle, primary_change
+from dwd.statemachine.geo.realms import shown
+from dwd.statemachine.geo.resync_messages import Begun, Copied, FileCopy, Listing, Place, Portion, Wanted
+from dwd.statemachine.namespace.queries import extents_within
+from dwd.statemachine.schema import keys, merge_rows, records, region_rows
+from dwd.statemachine.schema.commands import FileData
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.state import State
+
+_ROWS_MAX: Final = 4096  # inodes per reply, and rows examined for a reply that lists every inode
+_PASSED_MAX: Final = 1 << 18  # rows examined for any other reply: a few seconds
+_BYTES_MAX: Final = 512 * 1024  # approximate reply size; one inode's extended attributes may exceed it
+_PIECE_ROWS: Final = 4096  # extents or entries of one inode per reply
+_ROW_BYTES: Final = 24
+_HASHES_END: Final = 1 << 55
+
+Laid: TypeAlias = Mapping[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]]  # keyed by (file, offset, length)
+
+
+def begin(state: State) -> Begun:
+    """Return the first reply of a resync, which describes the snapshot."""
+    realms = tuple(map(shown, region_rows.realms(state).values()))
+    tree, kinds = (merkle.VERSION, merkle.lasts(state)), (primary_change.doubted(state), merge.merging_realms(state))
+    return Begun(state.volume.changed, realms, primary_change.seen(state), *tree, *kinds)
+
+
+def answer(state: State, wanted: Wanted) -> Portion:
+    """Return the next page of rows changed since the requester had them.
+
+    Raises:
+        BadRequest: the request has too many suspects.
+    """
+    if wanted.suspects:
+        return _unchanged(state, wanted)
+    return _names(state, wanted) if wanted.names else _inodes(state, wanted)
+
+
+def weigh(state: State, wanted: Wanted, copied: Copied) -> int:
+    """Estimate from change indexes how many bytes of file data the requester lacks, extrapolating if necessary."""
+    realms, since, earlier = _sent(state, wanted), _Since(state, replace(wanted, copied=LogIndex(0))), sorted(copied)
+    named_at = None if merge.has_merging(state) else cache(state.named_at)
+    lacking = looked_at = rows = 0
+    for _, raw in state.store.range(keys.inode(InodeNumber(0)), keys.inode(EVERY_INODE), _PASSED_MAX):
+        inode = records.INODE.decode(raw)
+        rows, looked_at = rows + 1, looked_at + inode.allocated
+        if inode.allocated and inode.links and inode.realm in realms:
+            moments = (moment for through, moment in earlier if inode.number <= through)
+            seen = next(moments, None) or since(realms[inode.realm])
+            if not seen:
+                lacking += inode.allocated
+            elif inode.changed > seen:
+                extents = [one for _, one in state.extents(inode.number, 0, FILE_BYTES_MAX, _PIECE_ROWS)]
+                new = sum(one.length for one in extents if _is_new(seen, named_at, one))
+                lacking += inode.allocated * new // max(1, sum(one.length for one in extents))
+                rows += len(extents)
+        if rows >= _PASSED_MAX:
+            return state.volume.used * lacking // looked_at if looked_at else state.volume.used * (not wanted.basis)
+    return lacking
+
+
+def laid(state: State, files: Iterable[FileData]) -> Laid:
+    """Return the extents that hold each range, omitting any range with locally missing data."""
+    found: dict[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]] = {}
+    for file in files:
+        for offset, length, _ in file.ranges:
+            extents = list(extents_within(state, file.number, offset, offset + length))
+            if extents and not any(extent.missing for _, extent in extents):
+                found[file.number, offset, length] = extents
+    return found
+
+
+def _rows_max(wanted: Wanted) -> int:
+    return _ROWS_MAX if wanted.differing is None else _PASSED_MAX
+
+
+def _rows(state: State, wanted: Wanted) -> Iterator[Inode]:
+    start, end = keys.inode(wanted.place[0]), keys.inode(InodeNumber(wanted.until + 1))
+    for _, raw in state.store.range(start, end, _rows_max(wanted)):
+        yield records.INODE.decode(raw)
+
+
+class _Since:
+    """A per-realm cache of the local log index up to which the requester has the realm's inodes."""
+
+    def __init__(self, state: State, wanted: Wanted) -> None:
+        self._state = state
+        self._wanted = wanted
+        self._known: dict[int, LogIndex] = {}
+
+    def __call__(self, realm: RealmRecord) -> LogIndex:
+        if self._wanted.copied:
+            return self._wanted.copied
+        if realm.id not in self._known:
+            self._known[realm.id] = self._find(realm)
+        return self._known[realm.id]
+
+    def _find(self, realm: RealmRecord) -> LogIndex:
+        """Compute the index for one realm.
+
+        Since this region became primary, the requester has received the realm from here. Before that it received it
+        from other regions, of whose changes this region may have had more.
+        """
+        state, basis = self._state, dict(self._wanted.basis)
+        if not basis:
+            return LogIndex(0)
+        ours = basis.get(state.volume.region, LogIndex(0))
+        if ours >= realm.reached:
+            return ours
+        if realm.former in {0, self._wanted.region}:
+            return realm.reached if realm.former else LogIndex(0)
+        others = (one for one in region_rows.regions(state) if one.applied and one.id != self._wanted.region)
+        return min(realm.reached, *(region_rows.moment(one, basis.get(one.id, LogIndex(0))) for one in others))
+
+
+def _sent(state: State, wanted: Wanted) -> dict[RealmId, RealmRecord]:
+    """Return the requested realms of which this region is the primary."""
+    known = region_rows.realms(state)
+    wished = (known[realm] for realm in wanted.realms if realm in known)
+    return {one.id: one for one in wished if one.home == state.volume.region}
+
+
+def _unchanged(state: State, wanted: Wanted) -> Portion:
+    if len(wanted.suspects) > merkle.FOUND_MAX:
+        raise BadRequest(f"too many inodes in one request: {len(wanted.suspects)}")
+    realms, since = _sent(state, wanted), _Since(state, wanted)
+    ours = (one for one in map(state.find_inode, wanted.suspects) if one and one.links and one.realm in realms)
+    leaves = tuple(merkle.leaf(state, one) for one in ours if one.changed <= since(realms[one.realm]))
+    return Portion(wanted.place, unchanged=leaves)
+
+
+def _inodes(state: State, wanted: Wanted) -> Portion:
+    realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
+    roots, again = set(wanted.roots), set(wanted.again)
+    listed = None if wanted.differing is None else roots.union(wanted.differing)
+    named_at = None if merge.has_merging(state) else cache(state.named_at)
+    present: list[InodeNumber] = []
+    files: list[FileCopy] = []
+    room, number, rows = _BYTES_MAX, wanted.place[0], 0
+    for inode in _rows(state, wanted):
+        rows, number = rows + 1, inode.number
+        ours = inode.realm in realms
+        if inode.links == 0 or not (ours or number in roots):
+            continue
+        if room <= 0 or len(files) == _ROWS_MAX:
+            return Portion((number, 0), tuple(present), tuple(files))
+        if listed is None or number in listed:
+            present.append(number)
+        whole = number in doubtful
+        seen = LogIndex(0) if whole or not ours else since(realms[inode.realm])
+        if not whole and (not ours or (inode.changed <= seen and number not in again)):
+            continue
+        within = wanted.place[1] if number == wanted.place[0] else 0
+        copy = _file(state, inode, within, partial(_is_new, seen, named_at))
+        files.append(copy)
+        room -= _weight(copy)
+        if copy.end < FILE_BYTES_MAX:
+            return Portion((number, copy.end), tuple(present), tuple(files))
+    return Portion(_next(wanted, number, rows), tuple(present), tuple(files))
+
+
+def _weight(copy: FileCopy) -> int:
+    """Return the approximate size of a file copy in a reply, in bytes."""
+    lost = () if copy.contest is None else [(name, wanted) for _, name, wanted in copy.contest.names]
+    texts = sum(len(one) + len(other) for one, other in (*copy.xattrs, *lost))
+    return _ROW_BYTES * (4 + len(copy.extents)) + len(copy.inode.target) + texts
+
+
+def _next(wanted: Wanted, number: InodeNumber, rows: int) -> Place:
+    """Return the resume position: after the last inode examined, or after the entire requested range."""
+    last = number if rows == _rows_max(wanted) else wanted.until
+    return InodeNumber(min(last + 1, EVERY_INODE)), 0
+
+
+def _is_new(since: LogIndex, named_at: Callable[[SegmentId], LogIndex] | None, extent: Extent) -> bool:
+    """Return whether an extent holds data written after `since`.
+
+    The remainder of a partly overwritten extent is a new row, but its data dates from when its segment was committed.
+    This does not hold if any realm is or was active-active (`named_at` is None), because a rollback can restore
+    overwritten data.
+    """
+    if extent.changed <= since:
+        return False
+    return not since or named_at is None or extent.inline or named_at(extent.segment) > since
+
+
+def _file(state: State, inode: Inode, begin: int, is_lacking: Callable[[Extent], bool]) -> FileCopy:
+    xattrs: tuple[tuple[bytes, bytes], ...] = ()
+    if not begin and inode.xattr_bytes:
+        rows = state.store.range(*keys.rows_of(b"X", inode.number))
+        xattrs = tuple((keys.xattr_name(key), records.XATTR.decode(raw).value) for key, raw in rows)
+    found = list(state.extents(inode.number, begin, FILE_BYTES_MAX, _PIECE_ROWS))
+    extents: list[tuple[int, int, bool]] = []
+    for offset, extent in found:
+        is_new = is_lacking(extent)
+        if extents and sum(extents[-1][:2]) == offset and extents[-1][2] == is_new:
+            extents[-1] = (extents[-1][0], extents[-1][1] + extent.length, is_new)
+        else:
+            extents.append((offset, extent.length, is_new))
+    end = found[-1][0] + found[-1][1].length if len(found) == _PIECE_ROWS else FILE_BYTES_MAX
+    contest = merge_rows.contest(state, inode.number) if not begin and merge.merges(state, inode.realm) else None
+    return FileCopy(inode, xattrs, tuple(extents), begin, end, contest)
+
+
+def _names(state: State, wanted: Wanted) -> Portion:
+    realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
+    listings: list[Listing] = []
+    room, number, rows = _BYTES_MAX, wanted.place[0], 0
+    for inode in _rows(state, wanted):
+        rows, number = rows + 1, inode.number
+        realm = realms.get(inode.realm)
+        if realm is None or not inode.is_directory or inode.links == 0:
+            continue
+        if number not in doubtful and inode.changed <= since(realm):
+            continue
+        if room <= 0 or len(listings) == _ROWS_MAX:
+            return Portion((number, 0), listings=tuple(listings))
+        listing = _listing(state, number, wanted.place[1] if number == wanted.place[0] else 0)
+        listings.append(listing)
+        room -= sum(_ROW_BYTES + len(name) for name, _ in listing.names)
+        if listing.end < _HASHES_END:
+            return Portion((number, listing.end), listings=tuple(listings))
+    return Portion(_next(wanted, number, rows), listings=tuple(listings))
+
+
+def _listing(state: State, number: InodeNumber, begin: int) -> Listing:
+    """Return one page of a directory's entries. Names with the same hash stay on one page."""
+    names: list[tuple[bytes, InodeNumber]] = []
+    last = -1
+    for key, raw in state.store.range(keys.entries_from(number, begin), keys.rows_of(b"D", number)[1]):
+        hashed = keys.entry_hash(key)
+        if len(names) >= _PIECE_ROWS and hashed != last:
+            return Listing(number, tuple(names), begin, hashed)
+        names.append((keys.entry_name(key), records.ENTRY.decode(raw).number))
+        last = hashed
+    return Listing(number, tuple(names), begin, _HASHES_END)

@@ -1,0 +1,1 @@
+"""Changes the primary region or the configuration of a realm."""

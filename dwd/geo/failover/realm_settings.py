@@ -1,0 +1,383 @@
+"""Admin operations on realms: primary region, mode, consistency level and failover.
+
+Only a realm's primary region changes its settings, apart from a region that takes over
+(`dwd.geo.failover.promotion`). If a primary froze a realm and no region takes over, it unfreezes the realm after a
+timeout.
+"""
+
+import errno
+import logging
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.geo.failover.promotion import Promotion
+from dwd.geo.failover.reconfiguration import Agreeing
+from dwd.geo.regions import Regions, told
+from dwd.maintenance.placement_reports import volume_path
+from dwd.metadata.read_views import Snapshots
+from dwd.model.errors import DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused, Unreachable
+from dwd.model.escaping import shown_name
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.limits import REALM_INODES_MAX
+from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId
+from dwd.ports import RegionCalls
+from dwd.statemachine.geo import outbox
+from dwd.statemachine.geo.change_effects import LAST_WRITE_WINS, POLICY
+from dwd.statemachine.geo.comparison import NAMED_MAX
+from dwd.statemachine.geo.manual_conflicts import MANUAL
+from dwd.statemachine.geo.realms import may_fail_over, next_realm, shown
+from dwd.statemachine.geo.reconfiguration import needs_agreement
+from dwd.statemachine.namespace.locate import paths, resolve
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.region_commands import PutRealm, TakeMixture
+from dwd.statemachine.schema.region_rows import is_leased
+from dwd.wire.admin.reports_regions import GeoLevelName, GeoModeName, PromoteReport, RealmReport, RealmRow
+from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmClosed
+
+_log = logging.getLogger("dwd.geo")
+_ANSWER_S_MAX: Final = 5.0
+_KNOWN_S_MAX: Final = 15.0  # time for newly joined regions to learn of each other
+CLOSED_S_MAX: Final = 90.0  # unfreeze a realm if no region has taken over by then
+_KEEP_BOTH: Final = b"keep-both"
+_VALUE_BYTES_SHOWN: Final = 40
+_MODES: Final[dict[RealmMode, GeoModeName]] = {RealmMode.HOME: "home", RealmMode.ACTIVE_ACTIVE: "active-active"}
+_LEVELS: Final[dict[GeoLevel, GeoLevelName]] = {
+    GeoLevel.EVENTUAL: "eventual",
+    GeoLevel.LOCAL: "local",
+    GeoLevel.QUORUM: "quorum",
+    GeoLevel.STRONG: "strong",
+}
+_MODE_NAMES: Final = {name: mode for mode, name in _MODES.items()}
+_LEVEL_NAMES: Final = {name: level for level, name in _LEVELS.items()}
+
+
+@attrs.define(eq=False)
+class RealmSettings:
+    """The realm settings service on each node. All changes go through the log."""
+
+    regions: Regions
+    calls: RegionCalls
+    snapshots: Snapshots
+    agreeing: Agreeing
+    _closed: dict[RealmId, float] = attrs.field(factory=dict, init=False)  # when first seen frozen
+
+    @property
+    def _realms(self) -> dict[RealmId, RealmRecord]:
+        return region_rows.realms(self.regions.metadata.state)
+
+    # ---- settings ----
+
+    async def set(
+        self,
+        path: str,
+        mode: GeoModeName | None = None,
+        level: GeoLevelName | None = None,
+        *,
+        forwards: bool | None = None,
+        fails_over: bool | None = None,
+    ) -> RealmReport:
+        """Change the replication settings of a directory tree. Settings given as None are left unchanged.
+
+        Raises:
+            NamespaceRefusal: the path does not exist.
+            NothingToDo: this volume has no regions.
+            RegionRefused: another region is the primary, or the directory cannot become a realm.
+            Overloaded: failover needs all regions to know each other, or the regions did not reach agreement.
+        """
+        top = resolve(self.regions.metadata.state, volume_path(path))
+        if (mode, level, forwards, fails_over) != (None,) * 4:
+            wish = partial(self._wished, path, mode, level, forwards=forwards, fails_over=fails_over)
+            said = wish()
+            # otherwise apply refuses it
+            if fails_over is not None and may_fail_over(said) and len(said.voters) >= VOTERS_MIN:
+                await self._introduce(said.voters)
+            async with self.agreeing.turn():
+                await self._say(wish)
+        now = self._realms.get(self.regions.metadata.state.inode(top.number).realm)
+        if now is None:
+            raise NothingToDo(
+                "this volume has no regions: `dwd region token create` makes it the first region of a group"
+            )
+        return RealmReport(path=path, realm=self._row(now, path))
+
+    def _wished(
+        self,
+        path: str,
+        mode: GeoModeName | None,
+        level: GeoLevelName | None,
+        *,
+        forwards: bool | None,
+        fails_over: bool | None,
+    ) -> PutRealm:
+        """Build the command for the requested settings from the current state."""
+        top = resolve(self.regions.metadata.state, volume_path(path))
+        realm = self._realm_at(top)
+        chosen = realm or self._new(top)
+        self._check_home(chosen)
+        said = replace(
+            chosen,
+            mode=chosen.mode if mode is None else _MODE_NAMES[mode],
+            level=chosen.level if level is None else _LEVEL_NAMES[level],
+            forwards=chosen.forwards if forwards is None else forwards,
+        )
+        if realm is None and not may_fail_over(said):
+            said = replace(said, voters=())  # do not inherit the parent realm's voters
+        return said if fails_over is None else self._failing_over(said, fails_over=fails_over)
+
+    async def _say(self, wish: Callable[[], PutRealm]) -> None:
+        """Apply the settings, with agreement if needed. The path is resolved again after the regions agree."""
+        said = wish()
+        realm = self._concerned(said)
+        if not (needs_agreement(realm, said) and self.regions.metadata.state.inode(said.root).is_directory):
+            await self._put(said)
+            return
+
+        async def say() -> None:
+            if self._concerned(now := wish()).id != realm.id:
+                raise _explained(NamespaceRefusal(errno.ESTALE))
+            await self._put(now)
+
+        await self.agreeing.while_agreed(realm, say)
+
+    def _concerned(self, said: PutRealm) -> RealmRecord:
+        """Return the realm that the command changes, or the parent realm if it creates one."""
+        return self._realms[self.regions.metadata.state.inode(said.root).realm]
+
+    def _failing_over(self, realm: PutRealm, *, fails_over: bool) -> PutRealm:
+        """Return the command with all current regions as voters, or with none. Raises NothingToDo if unchanged."""
+        every = (one.id for one in region_rows.regions(self.regions.metadata.state) if one.is_present)
+        voters = tuple(every) if fails_over else ()
+        if voters == realm.voters:
+            raise NothingToDo(
+                "automatic failover is already enabled with these regions"
+                if voters
+                else "automatic failover is already off"
+            )
+        return replace(realm, voters=voters)
+
+    async def _introduce(self, voters: Collection[RegionId]) -> None:
+        """Make sure that all voters know each other, since they reject unknown regions once the primary is lost.
+
+        Waits for regions that have just joined. Raises Overloaded if a voter is offline or still does not know all
+        others.
+        """
+        problem = ""
+        with trio.move_on_after(_KNOWN_S_MAX):
+            while True:
+                try:
+                    problem = await self._who_lacks(voters)
+                except DwError as failure:
+                    problem = str(failure)
+                if not problem:
+                    return
+                await trio.sleep(0.2)
+        raise Overloaded(f"the voting regions do not all know each other yet ({problem}): try again")
+
+    async def _who_lacks(self, voters: Collection[RegionId]) -> str:
+        """Send the region list to all voters, and describe any region that one of them still does not know."""
+        every = tuple(map(told, region_rows.regions(self.regions.metadata.state)))
+        for voter in voters:
+            if voter == self.regions.me:
+                continue
+            reply, _ = await self.calls.ask(voter, AskRegions(every), _ANSWER_S_MAX)
+            known = {one.id for one in reply.regions} if isinstance(reply, KnownRegions) else set()
+            if missing := set(voters) - known:
+                return f"region {self._name(voter)} does not know {', '.join(map(self._name, sorted(missing)))}"
+        return ""
+
+    def _realm_at(self, top: Inode) -> PutRealm | None:
+        """Return the realm rooted at this directory as a command, or None if there is none."""
+        found = next((one for one in self._realms.values() if one.root == top.number), None)
+        return None if found is None else shown(found)
+
+    def _new(self, top: Inode) -> PutRealm:
+        """Return the command for a new realm rooted at this directory."""
+        if not self.regions.me:
+            raise NothingToDo(
+                "this volume has no regions: `dwd region token create` makes it the first region of a group"
+            )
+        above = self._realms[top.realm]
+        about = (top.number, above.home, 1, above.mode, above.level, above.forwards)
+        return PutRealm(next_realm(self.regions.metadata.state), *about, voters=above.voters)
+
+    def _check_home(self, realm: PutRealm) -> None:
+        if realm.home != self.regions.me:
+            raise RegionRefused(
+                f"region {self._name(realm.home)} is the primary of this directory: run the command there"
+            )
+
+    async def _put(self, realm: PutRealm | TakeMixture) -> None:
+        try:
+            await self.regions.metadata.perform(realm)
+        except NamespaceRefusal as refusal:
+            raise _explained(refusal) from refusal
+        await self.regions.metadata.barrier()
+
+    def _name(self, region: RegionId) -> str:
+        found = region_rows.find_region(self.regions.metadata.state, region)
+        return str(region) if found is None else found.name
+
+    def _row(self, realm: RealmRecord, path: str) -> RealmRow:
+        return RealmRow(
+            path=path,
+            home=self._name(realm.home),
+            mode=_MODES[realm.mode],
+            level=_LEVELS[realm.level],
+            forwards=realm.forwards,
+            epoch=realm.epoch,
+            fails_over=bool(realm.voters),
+            conflicts=self._conflicts(realm),
+            closed=realm.closed,
+        )
+
+    def _conflicts(self, realm: RealmRecord) -> str:
+        """Describe the realm's conflict policy. The log cannot refuse invalid values, as older regions accept them."""
+        state = self.regions.metadata.state
+        if realm.mode is not RealmMode.ACTIVE_ACTIVE or region_rows.is_witness(state):
+            return ""
+        value = state.find_xattr(realm.root, POLICY)
+        said = _KEEP_BOTH if value is None else value
+        if said in {_KEEP_BOTH, LAST_WRITE_WINS, MANUAL}:
+            return shown_name(said)
+        return f"keep-both, because `{shown_name(said[:_VALUE_BYTES_SHOWN])}` is not a valid policy"
+
+    async def rows(self) -> Iterator[RealmRow]:
+        """List all realms. A witness has no directories, so it requests the paths from the primary regions."""
+        realms = [one for one in self._realms.values() if one.root]
+        told: dict[InodeNumber, bytes] = {}
+        if region_rows.is_witness(self.regions.metadata.state):
+            with trio.move_on_after(_ANSWER_S_MAX):
+                async with trio.open_nursery() as nursery:
+                    for home in {one.home for one in realms}:
+                        roots = [one.root for one in realms if one.home == home and one.root != ROOT]
+                        nursery.start_soon(self._ask_paths, home, roots, told)
+        return self._rows(realms, told.items())
+
+    async def _ask_paths(self, home: RegionId, roots: Sequence[InodeNumber], told: dict[InodeNumber, bytes]) -> None:
+        with suppress(DwError):  # on failure, inode numbers are shown
+            for first in range(0, len(roots), NAMED_MAX):
+                request = AskLeaves(tuple(roots[first : first + NAMED_MAX]), (), with_paths=True)
+                reply, _ = await self.calls.ask(home, request, _ANSWER_S_MAX)
+                told.update(reply.look.paths if isinstance(reply, Leaves) else ())
+
+    def _rows(
+        self, realms: Collection[RealmRecord], told: Iterable[tuple[InodeNumber, bytes]] = ()
+    ) -> Iterator[RealmRow]:
+        found = dict(told) | paths(self.regions.metadata.state, {one.root for one in realms})
+        named = (shown_name(found[one.root]) if one.root in found else f"inode {one.root}" for one in realms)
+        return map(self._row, realms, named)
+
+    # ---- changing the primary ----
+
+    async def promote(self, name: str, path: str, *, force: bool, dry_run: bool) -> PromoteReport:
+        """Make this region the primary of one realm, or of all realms.
+
+        Raises:
+            NothingToDo: this region is already the primary.
+            Refusal: `name` is another region; the command must be run in the region that takes over.
+            RegionRefused: this region is a witness, or the path is not the root of a realm. Unless `force` is set, also
+            if the local copy is partially resynced, automatic failover is on, or another region has taken over or may
+            have acknowledged data or changes that are missing here.
+            Overloaded: the primary is still running, and the backlog is too large.
+        """
+        if name and self.regions.find(name).id != self.regions.me:
+            raise Refusal(f"to promote region {name}, run `dwd region promote` in that region")
+        self.regions.check_has_data(self.regions.me)
+        only = None if not path else resolve(self.regions.metadata.state, volume_path(path)).number
+        whole = (one for one in self._realms.values() if one.root)  # a dissolved realm is part of another
+        wanted = [one for one in whole if one.home != self.regions.me and only in {None, one.root}]
+        if self.regions.me and only is not None and all(one.root != only for one in self._realms.values()):
+            raise RegionRefused(
+                f"{path} is not the root of a realm: to make it one, run `dwd geo mode PATH home` in its primary region"
+            )
+        if not wanted:
+            raise NothingToDo("this region is already the primary, or the volume has no regions")
+        warning = await Promotion(self.regions, self.calls, self.snapshots, self._put, force, dry_run).run(wanted)
+        rows = tuple(self._rows([self._realms[one.id] for one in wanted if self._realms[one.id].root]))
+        return PromoteReport(realms=rows, dry_run=dry_run, warning=warning)
+
+    async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
+        """Freeze a realm so that another region can take it over.
+
+        Raises:
+            RegionRefused: this region is no longer the primary. The realm's record names the current one.
+            Overloaded: the realm cannot be frozen now; retry.
+            Unreachable: the log is not accepting commands.
+        """
+        if self.agreeing.is_busy:
+            raise Overloaded("the primary region is changing a mode or level, or handing over a directory: try again")
+        async with self.agreeing.turn():
+            await self.agreeing.recall(_ANSWER_S_MAX / 2)  # any longer, and the requester would time out
+            with trio.move_on_after(_ANSWER_S_MAX):
+                return await self._close(sender, request)
+        raise Unreachable("the primary region cannot write to its log")
+
+    async def _close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
+        realm = self._realms.get(request.realm)
+        if realm is None or (realm.home, realm.epoch) != (self.regions.me, request.epoch):
+            raise RegionRefused(f"region {self.regions.me} is not the primary of realm {request.realm}")
+        if is_leased(realm):
+            raise Overloaded("a majority of regions do not know yet that automatic failover was turned off: try again")
+        if not realm.closed:
+            _log.info("region %d is taking over realm %d: the realm is frozen here", sender, realm.id)
+            await self._put(replace(shown(realm), closed=True))
+        state = self.regions.metadata.state
+        last = outbox.last(state, self._realms[realm.id].changed)  # local-only commands also change the record
+        return RealmClosed(max(last, state.volume.outbox_after))
+
+    async def open_again(self) -> None:
+        """Unfreeze realms that no region has taken over in time. Called periodically on the leader."""
+        if self.agreeing.is_busy:
+            return
+        now = trio.current_time()
+        closed = {one.id for one in self._realms.values() if one.closed and one.root and one.home == self.regions.me}
+        self._closed = {one: self._closed.get(one, now) for one in closed}
+        for one, since in self._closed.items():
+            if now - since > CLOSED_S_MAX:
+                _log.warning("no region took over realm %d: it has been unfrozen", one)
+                async with self.agreeing.turn():
+                    await self._put(replace(shown(self._realms[one]), closed=False))
+
+
+def _explained(refusal: NamespaceRefusal) -> DwError:
+    """Translate the errno of a refused realm command into a descriptive error."""
+    failure, text = _REFUSALS.get(refusal.number, (None, ""))
+    return refusal if failure is None else failure(text)
+
+
+_REFUSALS: Final[dict[int, tuple[type[RegionRefused | Overloaded], str]]] = {
+    errno.ENOTDIR: (RegionRefused, "not a directory: a file uses the settings of its directory"),
+    errno.ENOTEMPTY: (
+        RegionRefused,
+        (
+            f"the directory has more than {REALM_INODES_MAX} files, too many to become a realm; apply the setting "
+            "to a new, empty directory and move the files there, or apply it to smaller subdirectories first"
+        ),
+    ),
+    errno.EXDEV: (
+        RegionRefused,
+        "a file in the directory has a hard link outside it: all names of a file must be in the same realm",
+    ),
+    errno.EBUSY: (
+        RegionRefused,
+        "the local copy of the primary region is inconsistent until the running full resync completes",
+    ),
+    errno.EINVAL: (
+        RegionRefused,
+        f"automatic failover requires mode home, level quorum or strong, and at least {VOTERS_MIN} regions",
+    ),
+    errno.ESTALE: (Overloaded, "the realm was changed concurrently: try again"),
+    errno.EAGAIN: (
+        Overloaded,
+        "a majority of regions do not know yet that automatic failover was turned off: try again",
+    ),
+    errno.EOVERFLOW: (Overloaded, "the maximum number of realms has been reached"),
+}

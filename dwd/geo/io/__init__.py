@@ -1,0 +1,1 @@
+"""Geo-replication drivers: links to other regions and the store of unshipped changes."""

@@ -1,0 +1,367 @@
+"""Region group membership: join tokens, admission, joining, and the admin state of each region.
+
+Input from another region is validated before it is logged. A token admits one region, once; the state stores its hash
+and its user. A region that lost the reply can retry with the same token and gets the same region id.
+"""
+
+import errno
+import secrets
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+from blake3 import blake3
+
+from dwd.cluster.cluster import TOKEN_S_MAX, make_token
+from dwd.cluster.ports import Listening
+from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, decode_token, encode_token, token_hash
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.geo.replication.bandwidth import RATE_MIN
+from dwd.metadata.cas_retry import change_record
+from dwd.metadata.metadata import Metadata
+from dwd.model.cluster import check_node_name, parse_address
+from dwd.model.errors import (
+    BadConfig,
+    BadRequest,
+    BadToken,
+    NamespaceRefusal,
+    NameTaken,
+    NothingToDo,
+    Overloaded,
+    Refusal,
+    RegionRefused,
+    UnknownRegion,
+    VolumeMismatch,
+)
+from dwd.model.ids import ROOT, LogIndex, VolumeId
+from dwd.model.region import FOUNDER, REGIONS_MAX, RegionId, RegionStanding
+from dwd.model.schedule import minute_of
+from dwd.model.units import MIB, NS_PER_S
+from dwd.ports import WallClock
+from dwd.statemachine.geo.realms import shown
+from dwd.statemachine.geo.reconfiguration import for_joiner
+from dwd.statemachine.geo.regions import next_region
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.records import RegionRecord
+from dwd.statemachine.schema.region_commands import EnterRegions, FoundRegions, LimitRegion, PutRegion, SpendToken
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.reports_cluster import TokenReport
+from dwd.wire.admin.reports_regions import RegionReport, StandingName
+from dwd.wire.region_messages import JoinRegion, RegionAccepted
+
+ADDRESSES_MAX: Final = 8  # per region; any of its nodes can serve requests
+_GROUP_BYTES: Final = 16
+_SAID_S_MAX: Final = 2.0  # a mount with an exclusive lease reports its deletions with a delay
+_REAPED_S_MAX: Final = 10.0  # refuse: removed files remain, and none has been deleted for this long
+_LOOK_S: Final = 0.05
+_LIMIT_MIB_S_MAX: Final = 100_000.0
+_STANDINGS: Final[dict[RegionStanding, StandingName]] = {
+    RegionStanding.ACTIVE: "active",
+    RegionStanding.PAUSED: "paused",
+    RegionStanding.REMOVED: "removed",
+}
+_UNSAID: Final = "default"  # the region name of a node that was not given one
+
+
+@attrs.define(eq=False)
+class Regions:
+    """The region membership service on each node. All changes go through the log."""
+
+    identity: VolumeIdentity
+    metadata: Metadata
+    clock: WallClock
+    listening: Listening
+    share: Callable[[], Awaitable[None]]  # recalls the exclusive lease of any mount on this node
+    ask_to_enter: Callable[[JoinToken, JoinRegion], Awaitable[RegionAccepted]]
+
+    @property
+    def me(self) -> RegionId:
+        """The id of this region, or 0 if the volume is not a region."""
+        return self.metadata.state.volume.region
+
+    # ---- tokens ----
+
+    async def create_token(self, listen: str, expires_s: float) -> TokenReport:
+        """Create a token that lets one region join. A volume without regions becomes the first of a new group.
+
+        Raises:
+            BadConfig, DataBusy: the node cannot listen on that address, or the expiry time is invalid.
+            Overloaded: there are too many unused tokens, or the group has the maximum number of regions.
+        """
+        if not 0 < expires_s <= TOKEN_S_MAX:
+            raise BadConfig(f"a token must be valid for 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
+        began = self.listening.address is None
+        address = await self.listen(listen)
+        await self._found()
+        if next_region(self.metadata.state) > REGIONS_MAX:
+            raise Overloaded(f"a group can have at most {REGIONS_MAX} regions, including removed ones")
+        try:
+            secret, expires = await make_token(self.metadata, self.clock, TokenKind.REGION, expires_s)
+        except NamespaceRefusal as refusal:
+            raise Overloaded(
+                "cannot create a token now: too many are unused, or the certificate authority is being rotated"
+            ) from refusal
+        await self.metadata.barrier()
+        authority = self.listening.issuer.fingerprint
+        token = JoinToken(self.identity.volume, authority, secret, self.addresses(address))
+        text = encode_token(token, TokenKind.REGION)
+        return TokenReport(token=text, expires=expires // NS_PER_S, address=address, began_to_listen=began)
+
+    async def listen(self, listen: str) -> str:
+        """Start listening for peers if this node is not doing so yet, and return its address."""
+        if listen:
+            parse_address(listen)
+        now = self.listening.address
+        if now is None:
+            return await self.listening.begin(listen or None)
+        if listen and listen != now:
+            raise BadConfig(f"this node already listens on {now}, and its peers know it by that address")
+        return now
+
+    async def _found(self) -> None:
+        if self.me:
+            return
+        try:
+            await self.metadata.perform(
+                FoundRegions(secrets.token_bytes(_GROUP_BYTES), self.name or f"region-{FOUNDER}")
+            )
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.EEXIST:  # EEXIST: another node founded the group first
+                raise
+        await self.say_of_us()
+
+    @property
+    def name(self) -> str:
+        """The region name of the first node that was given one, or an empty string."""
+        said = (one.region for one in self.metadata.state.nodes() if one.is_present and one.region != _UNSAID)
+        return next(said, "")
+
+    def addresses(self, first: str = "") -> tuple[str, ...]:
+        """Return the addresses of this region's nodes, starting with `first`."""
+        nodes = [one.address for one in self.metadata.state.nodes() if one.is_present and not one.witness]
+        return tuple(dict.fromkeys(one for one in (first, *nodes) if one))[:ADDRESSES_MAX]
+
+    async def say_of_us(self) -> None:
+        """Update this region's own record with its current addresses and CA certificates."""
+        await change_record(self.metadata, self._own_record)
+
+    def _own_record(self) -> PutRegion | None:
+        known = region_rows.find_region(self.metadata.state, self.me)
+        if known is None or self.listening.address is None:
+            return None
+        about = (self.addresses(), self.identity.volume, self.listening.authorities)
+        if about == (known.addresses, known.volume, known.authority):
+            return None
+        return PutRegion(known.id, known.name, *about, known.standing, known.witness, known.changed)
+
+    # ---- admitting another region ----
+
+    async def admit(self, request: JoinRegion) -> RegionAccepted:
+        """Admit a region to the group.
+
+        Raises:
+            BadToken, NameTaken, BadConfig, BadRequest, RegionRefused, VolumeMismatch, Overloaded: it may not join.
+        """
+        _check_joiner(request)
+        if request.volume == self.identity.volume:
+            raise VolumeMismatch(
+                "the joining volume is this volume or a copy of it: a new region needs a volume of its own"
+            )
+        await self._spend(request)
+        await change_record(self.metadata, lambda: self._admission(request))
+        await self.metadata.barrier()
+        record = self._of_volume(request.volume)
+        if record is None:
+            raise Overloaded("the region was removed while it was joining: try again")
+        state = self.metadata.state
+        realms = tuple(map(shown if record.witness else for_joiner, region_rows.realms(state).values()))
+        every = tuple(map(told, region_rows.regions(state)))
+        return RegionAccepted(record.id, state.volume.group, state.volume.seed, every, realms)
+
+    async def _spend(self, request: JoinRegion) -> None:
+        hashed = token_hash(request.secret, TokenKind.REGION)
+        if self.metadata.state.find_token(hashed) is None:
+            await self.metadata.refresh()  # another node may have just created it
+        if self.metadata.state.find_token(hashed) is None:  # keep guesses out of the log
+            raise BadToken("this group has no such token: it was not created here, or has expired")
+        user = blake3(request.volume + request.authority).digest()
+        try:
+            await self.metadata.perform(SpendToken(hashed, user))
+        except NamespaceRefusal as refusal:
+            used = refusal.number == errno.EALREADY
+            reason = (
+                "the token has already been used: each token admits one region" if used else "the token has expired"
+            )
+            raise BadToken(f"{reason}; create a new one with `dwd region token create`") from refusal
+
+    def _of_volume(self, volume: VolumeId) -> RegionRecord | None:
+        every = region_rows.regions(self.metadata.state)
+        return next((one for one in every if one.volume == volume), None)
+
+    def _admission(self, request: JoinRegion) -> PutRegion | None:
+        state, known = self.metadata.state, self._of_volume(request.volume)
+        if known is not None and not known.is_present:
+            raise RegionRefused(f"that volume was region {known.id}, which has been removed: join with an empty volume")
+        if known is not None:
+            return None
+        number = next_region(state)
+        if number > REGIONS_MAX:
+            raise Overloaded(f"the group has reached its limit of {REGIONS_MAX} regions, including removed ones")
+        name = request.name or f"region-{number}"
+        if any(one.name == name and one.is_present for one in region_rows.regions(state)):
+            raise NameTaken(
+                f"this group already has a region named {name!r}: choose another name with `dwd init --region`"
+            )
+        about = (request.addresses, request.volume, request.authority, RegionStanding.ACTIVE)
+        return PutRegion(number, name, *about, request.witness, LogIndex(0))
+
+    # ---- joining a group ----
+
+    async def enter(self, text: str, listen: str, *, witness: bool = False) -> RegionReport:
+        """Join the group that issued a token. A witness region votes but stores no file data.
+
+        Raises:
+            BadToken, NotTrusted, Unreachable: the token is invalid, or its issuer is untrusted or unreachable.
+            NothingToDo: this volume is already a region of that group.
+            RegionRefused: this volume is a region of another group, or is not empty.
+        """
+        token = decode_token(text, TokenKind.REGION)
+        self._check_free(token)
+        await self._until_empty()
+        await self.listen(listen)
+        own = (self.identity.volume, self.name, self.addresses(self.listening.address or ""))
+        await self.share()
+        await self._until_empty()  # all mounts have flushed their changes by now
+        accepted = await self.ask_to_enter(token, JoinRegion(token.secret, *own, self.listening.authorities, witness))
+        await self._enter(accepted)
+        await self.metadata.barrier()
+        return self.report(accepted.region)
+
+    def _check_free(self, token: JoinToken) -> None:
+        if token.volume == self.identity.volume:
+            raise BadToken("this region created that token: use it in the region that is to join")
+        if self.me and self._of_volume(token.volume) is not None:
+            raise NothingToDo(
+                "according to local records, this region is already in the same group as the token's issuer; if "
+                "it was removed from that group, it can rejoin only with a new, empty volume"
+            )
+        if self.me:
+            raise RegionRefused("this volume is already a region of another group, so it cannot join")
+
+    async def _until_empty(self) -> None:
+        """Wait for recently removed files to be deleted. Raises RegionRefused if files remain or are still open."""
+        state = self.metadata.state
+        if not await _comes(lambda: not state.inode(ROOT).size, _SAID_S_MAX):
+            raise RegionRefused(
+                f"this volume has {state.volume.inodes - 1} files and directories of its own, which the group's "
+                "would replace: move them elsewhere first, or create the token here and join from the other "
+                "volume"
+            )
+        while (left := state.volume.inodes) > 1:
+            if not await _comes(partial(_has_fewer, state, left), _REAPED_S_MAX):
+                raise RegionRefused(f"{left - 1} removed files are still open on a mount: close them and try again")
+
+    async def _enter(self, accepted: RegionAccepted) -> None:
+        about = (accepted.group, accepted.region, accepted.seed, accepted.regions, accepted.realms)
+        try:
+            await self.metadata.perform(EnterRegions(*about))
+        except NamespaceRefusal as refusal:
+            if refusal.number == errno.ENOTEMPTY:
+                raise RegionRefused(
+                    "files were created here in the meantime: remove them, and use the same token again"
+                ) from refusal
+            if refusal.number != errno.EEXIST or self.metadata.state.volume.group != accepted.group:
+                raise
+
+    # ---- admin operations ----
+
+    def check_has_data(self, region: RegionId) -> None:
+        """Raise RegionRefused if the region is a witness."""
+        found = region_rows.find_region(self.metadata.state, region)
+        if found is not None and found.witness:
+            raise RegionRefused(f"region {found.name} is a witness: it votes but stores no data")
+
+    def find(self, name: str) -> RegionRecord:
+        """Look up a region by name or id. Raises UnknownRegion."""
+        every = [one for one in region_rows.regions(self.metadata.state) if one.is_present]
+        found = next((one for one in every if name in {one.name, str(one.id)}), None)
+        if found is None:
+            names = ", ".join(one.name for one in every) or "none"
+            raise UnknownRegion(f"there is no region {name!r}; known regions: {names}")
+        return found
+
+    def other(self, name: str) -> RegionRecord:
+        """Look up a remote region. Raises UnknownRegion, or Refusal if the name refers to this region."""
+        found = self.find(name)
+        if found.id == self.me:
+            raise Refusal(f"region {found.name} is the local region: run the command in another region")
+        return found
+
+    async def stand(self, name: str, standing: RegionStanding, *, dry_run: bool = False) -> RegionReport:
+        """Set a remote region's admin state in this region's records. Raises Refusal."""
+        found = self.other(name)
+        if found.standing is standing:
+            raise NothingToDo(f"region {found.name} is already {standing.name.lower()}")
+        if not dry_run:
+            await change_record(self.metadata, lambda: standing_so(self.other(str(found.id)), standing))
+            await self.metadata.barrier()
+        return self.report(found.id)
+
+    async def limit(self, name: str, mib_s: float, begins: str, ends: str) -> None:
+        """Limit the bandwidth to and from a region between two times of day. Raises Refusal."""
+        found = self.other(name)
+        rate = round(mib_s * MIB) if 0 <= mib_s <= _LIMIT_MIB_S_MAX else -1
+        if rate and rate < RATE_MIN:
+            raise Refusal(
+                f"invalid limit of {mib_s:g} MiB/s: specify {RATE_MIN / MIB:g} to {_LIMIT_MIB_S_MAX:g}, or 0 for "
+                "no limit; `dwd region pause` stops all traffic to and from a region"
+            )
+        await self.metadata.perform(LimitRegion(found.id, rate, minute_of(begins), minute_of(ends)))
+        await self.metadata.barrier()
+
+    def report(self, region: RegionId) -> RegionReport:
+        """Return a region's name, admin state and addresses."""
+        found = region_rows.find_region(self.metadata.state, region)
+        if found is None:
+            raise UnknownRegion(f"there is no region {region}")
+        standing = _STANDINGS[found.standing]
+        return RegionReport(id=found.id, name=found.name, standing=standing, addresses=found.addresses)
+
+
+async def _comes(condition: Callable[[], bool], seconds: float) -> bool:
+    """Poll `condition` for up to `seconds`, and return whether it holds."""
+    with trio.move_on_after(seconds):
+        while not condition():  # noqa: ASYNC110  # the state has no change notification
+            await trio.sleep(_LOOK_S)
+    return condition()
+
+
+def _has_fewer(state: State, inodes: int) -> bool:
+    return state.volume.inodes < inodes
+
+
+def told(record: RegionRecord) -> PutRegion:
+    """Return a region's record as it is gossiped. The paused state is local and is omitted."""
+    standing = RegionStanding.ACTIVE if record.is_present else RegionStanding.REMOVED
+    about = (record.addresses, record.volume, record.authority, standing)
+    return PutRegion(record.id, record.name, *about, record.witness)
+
+
+def standing_so(record: RegionRecord, standing: RegionStanding) -> PutRegion:
+    """Return the command that sets a region's admin state, provided that its record is unchanged."""
+    about = (record.addresses, record.volume, record.authority, standing)
+    return PutRegion(record.id, record.name, *about, record.witness, record.changed)
+
+
+def _check_joiner(request: JoinRegion) -> None:
+    if request.name:
+        check_node_name(request.name)
+    if not 0 < len(request.addresses) <= ADDRESSES_MAX:
+        raise BadRequest(f"a region must have 1 to {ADDRESSES_MAX} addresses")
+    for address in request.addresses:
+        if parse_address(address).is_anywhere:
+            raise BadConfig(f"address {address!r}: other regions must be able to connect to it")
+    if len(request.secret) != SECRET_BYTES or len(request.volume) != len(VolumeId(bytes(16))):
+        raise BadRequest("the joining region's token or volume id has the wrong length")

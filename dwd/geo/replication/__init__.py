@@ -1,0 +1,1 @@
+"""Ships changes and file data between regions, and enforces consistency levels."""

@@ -1,0 +1,62 @@
+"""Checks for locally missing data that must survive the loss of its primary region (ADR 31).
+
+While such data is missing, this region behaves as if it were being resynced. It does not acknowledge its position,
+because the acknowledgment would count as a copy of the data. It also does not replace the primary while a third region
+may have the data, because that region's copy would then be overwritten with missing ranges.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import trio
+
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.region import RegionId
+from dwd.statemachine.geo import missing_data
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.region_rows import is_promised
+from dwd.statemachine.schema.state import State
+
+_ROWS: Final = 256  # files scanned per event loop turn
+
+
+async def hold_up_word(state: State, region: RegionId, lost_there: Mapping[InodeNumber, LogIndex]) -> bool:
+    """Return whether acknowledgments to `region` must be withheld because data is missing here.
+
+    `lost_there` maps files to the `missing.changed()` index at which that region is known to miss the same data. Those
+    files are ignored; otherwise none of its writes could be acknowledged again.
+    """
+
+    def is_owed(number: InodeNumber, realm: RealmRecord) -> bool:
+        return (realm.home == region or realm.merges) and lost_there.get(number) != missing_data.changed(state, number)
+
+    return await _is_any(state, is_owed)
+
+
+async def may_be_elsewhere(state: State, realm: RealmRecord) -> bool:
+    """Return whether the realm has missing data here and a third data region exists that may have it."""
+    two = {state.volume.region, realm.home}
+    if len(two) == 1 or not any(one.has_data and one.id not in two for one in region_rows.regions(state)):
+        return False
+    return await _is_any(state, lambda _, its: its.id == realm.id)
+
+
+def may_count_elsewhere(state: State, home: RegionId) -> bool:
+    """Return whether a witness may have acknowledged small writes of `home` that no other data region has."""
+    has_witness = any(one.witness and one.is_present for one in region_rows.regions(state))
+    return has_witness and any(one.home == home and is_promised(one) for one in region_rows.realms(state).values())
+
+
+async def _is_any(state: State, matters: Callable[[InodeNumber, RealmRecord], bool]) -> bool:
+    after = InodeNumber(0)
+    while True:
+        files = missing_data.files_after(state, after, _ROWS)
+        for number, _ in files:
+            realm = missing_data.realm_of(state, number)
+            if realm is not None and is_promised(realm) and matters(number, realm):
+                return True
+        if len(files) < _ROWS:
+            return False
+        after = files[-1][0]
+        await trio.lowlevel.checkpoint()

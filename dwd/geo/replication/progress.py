@@ -1,0 +1,77 @@
+"""Per-region replication progress, which the leader keeps in memory and loses with its leadership."""
+
+from collections.abc import Collection
+
+import attrs
+
+from dwd.geo.core.fetch_planner import Pull, bytes_of
+from dwd.geo.core.lag import Arrivals, Load, Staleness
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.region import LagTarget, RealmId, RegionId
+from dwd.statemachine.geo.comparison import Verdict
+from dwd.wire.region_messages import Feed
+
+
+@attrs.frozen
+class Unlogged:
+    """A stall: received changes are refused by the local log, or their data cannot be fetched or stored."""
+
+    after: LogIndex  # the stall ends when the cursor moves from here
+    since: float
+    why: str
+
+
+@attrs.frozen
+class Compared:
+    """The result of a completed comparison with a region."""
+
+    when: float  # trio time
+    verdict: Verdict
+    paths: tuple[str, ...]  # displayable paths of some differing inodes
+    unmended: str = ""  # why local versions could not be preserved, which prevented a full resync
+
+
+@attrs.frozen
+class Unlike:
+    """A disagreement with a region about which realms it is the primary of."""
+
+    realms: frozenset[RealmId]
+    since: float
+    is_synced: bool = False  # a full resync was requested
+
+
+@attrs.define
+class Progress:
+    """The status of replication from one region. Times are on trio's clock."""
+
+    staleness: Staleness
+    arrivals: Arrivals = attrs.field(factory=lambda: Arrivals(LagTarget().seconds))
+    problem: str = ""  # why nothing is being received
+    unlogged: Unlogged | None = None  # the latest stall
+    whole: bool = False  # a full resync is needed, although the state does not record that
+    awaited: Collection[RegionId] = ()  # its next change depends on changes from these regions
+    compared: Compared | None = None  # the latest comparison
+    unlike: Unlike | None = None  # found by the latest attempt
+    is_to_compare: bool = False  # it was offline or resynced since the last comparison
+    is_just_synced: bool = False  # start the next comparison without the usual pause
+    descents: int = 0  # Merkle tree diffs started since the last completed resync
+    rest_s: float = 0.0  # backoff after the last failed resync
+    uncompared: str = ""  # why the last comparison failed
+    pull: Pull | None = None  # the latest fetch planner
+    load: Load | None = None  # size of the current full resync, once estimated
+    lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # see hold_up_word()
+    _more: tuple[int, int] = (0, 0)  # commands and bytes remaining after its last reply
+
+    @property
+    def lacking(self) -> tuple[int, int]:
+        """The commands and bytes that are not yet replicated from the region, as of its last reply."""
+        sizes = [] if self.pull is None else list(map(bytes_of, self.pull.unlogged))
+        return len(sizes) + self._more[0], sum(sizes) + self._more[1] if self.load is None else self.load.left
+
+    def told(self, feed: Feed, now: float) -> None:
+        """Update the progress from a feed reply."""
+        if not (self.problem or self._more[0] or self.pull is None or any(self.pull.unlogged)):
+            self.staleness.since = now  # caught up: the request was long-polling until now
+        self.problem, self._more = "", (feed.more, feed.more_bytes)
+        if not (feed.more or feed.torn):
+            self.staleness.told(feed.upto, now)

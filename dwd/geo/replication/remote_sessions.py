@@ -1,0 +1,80 @@
+"""Sessions for remote mounts that forward changes to this region, and their cleanup.
+
+Each region is asked which of its mounts still exist. An unreachable region keeps all its sessions, so that a resent
+change is still recognized. A mount with a change in flight always has a session in its own region.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+import attrs
+
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import BadRequest
+from dwd.model.ids import NodeId, SessionId
+from dwd.model.region import RegionId
+from dwd.ports import RegionCalls
+from dwd.statemachine.namespace.sessions import find_session
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.commands import CloseSession, OpenSession
+from dwd.statemachine.schema.records import SessionRecord
+from dwd.wire.region_messages import AskSessions, SessionsThere
+
+_ANSWER_S_MAX: Final = 5.0
+_ASKED_MAX: Final = 4096  # sessions per request
+_NOBODYS: Final = NodeId(0)
+
+
+@attrs.frozen
+class SessionsOfOthers:
+    """The manager of remote mounts' sessions. Any node opens them, and the leader closes them."""
+
+    metadata: Metadata
+    calls: RegionCalls
+
+    async def open(self, region: RegionId, session: SessionId) -> None:
+        """Open a session for a remote mount. It belongs to no local node, so it never expires with one."""
+        if find_session(self.metadata.state, session) is None:
+            await self.metadata.perform(OpenSession(session, _label(region), _NOBODYS, daemon=True))
+
+    async def answer(self, request: AskSessions) -> SessionsThere:
+        """Report which of the given sessions and orphans still exist in this region."""
+        await self.metadata.refresh()
+        state = self.metadata.state
+        inodes = [one for one in map(state.find_inode, request.orphans[:_ASKED_MAX]) if one is not None]
+        return SessionsThere(
+            tuple(one for one in request.sessions if find_session(state, one)),
+            held=tuple(one.number for one in inodes if not one.links),
+            named=tuple(one.number for one in inodes if one.links),
+        )
+
+    async def end_gone(self, region: RegionId) -> None:
+        """Close the sessions of a region's mounts that no longer exist. On DwError, the rest stay open."""
+        known = tuple(self._of(region))
+        for first in range(0, len(known), _ASKED_MAX):
+            asked = known[first : first + _ASKED_MAX]
+            reply, _ = await self.calls.ask(region, AskSessions(asked), _ANSWER_S_MAX)
+            if not isinstance(reply, SessionsThere):
+                raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
+            await self._end(set(asked) - set(reply.sessions))
+
+    async def end_removed(self) -> None:
+        """Close the sessions of removed regions."""
+        for region in list(region_rows.regions(self.metadata.state)):
+            if not region.is_present:
+                await self._end(set(self._of(region.id)))
+
+    def _of(self, region: RegionId) -> Iterator[SessionId]:
+        return (session for session, record in self.metadata.state.sessions() if _is_of(record, region))
+
+    async def _end(self, sessions: set[SessionId]) -> None:
+        for session in sessions:
+            await self.metadata.perform(CloseSession(session))
+
+
+def _label(region: RegionId) -> str:
+    return f"a mount of region {region}"
+
+
+def _is_of(record: SessionRecord, region: RegionId) -> bool:
+    return record.daemon and record.node == _NOBODYS and record.label == _label(region)

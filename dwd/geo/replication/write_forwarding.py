@@ -1,0 +1,210 @@
+"""Write forwarding to a realm's primary region. A change is acknowledged once it has replicated back.
+
+The mount's session and request number are forwarded too, and the primary stores the outcome, so a change is applied
+once however often it is sent. Each mount's changes are sent in order. An acknowledged change is already in the local
+state, which gives read-your-writes consistency.
+"""
+
+import errno
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import filterfalse
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.files.writer import FileWriter
+from dwd.geo.replication.frozen_realms import ASK_ANEW, NOT_AT_HOME, when_open
+from dwd.geo.replication.remote_sessions import SessionsOfOthers
+from dwd.geo.replication.write_quorum import Levels
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.routing import Asked
+from dwd.model.errors import BadRequest, Unreachable
+from dwd.model.ids import LogIndex, SessionId
+from dwd.model.inode import Inode
+from dwd.model.region import RegionId
+from dwd.ports import RegionCalls
+from dwd.runtime.delays import DELAYS
+from dwd.segments.segments import new_buffer
+from dwd.statemachine.geo import outbox
+from dwd.statemachine.geo.realms import as_told, may_change
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.commands import (
+    CloseSession,
+    Command,
+    Link,
+    MakeNode,
+    Replicate,
+    SetAttributes,
+    Shippable,
+    StoreData,
+    TakeNumbers,
+    Transfer,
+)
+from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+from dwd.wire.messages import Mutate, Store
+from dwd.wire.region_messages import ChangedThere, ChangeThere, StoreThere
+
+_ANSWER_S_MAX: Final = 30.0
+_COMES_S_MAX: Final = 30.0
+_AGAIN_S: Final = 0.2  # delay before looking for a new primary
+_FROM_ELSEWHERE: Final = frozenset({Replicate, Transfer})
+_OfHere = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
+
+
+class Forwarding:
+    """The client side of write forwarding, which each node runs for its mounts."""
+
+    def __init__(self, metadata: Metadata, calls: RegionCalls) -> None:
+        self._metadata = metadata
+        self._calls = calls
+        self._turns: dict[SessionId, trio.Lock] = {}
+        self._came = trio.Event()
+
+    def applied(self, command: Command, _: Outcome) -> None:
+        """Wake waiters when changes arrive from another region, and clean up after closed sessions."""
+        operation = command.operation
+        if type(operation) is CloseSession:
+            self._turns.pop(operation.session, None)
+        elif type(operation) in _FROM_ELSEWHERE:
+            came, self._came = self._came, trio.Event()
+            came.set()
+
+    def is_sent(self, operation: Shippable | _OfHere) -> bool:
+        """Return whether a change must be forwarded to its primary region instead of logged locally."""
+        if not self._metadata.state.volume.region or isinstance(operation, _OfHere):
+            return False  # inode numbers and leases are local, and whiteouts are refused in every region
+        realm = may_change(self._metadata.state, operation)
+        return realm is not None and realm.forwards and realm.home != self._metadata.state.volume.region
+
+    async def change(self, session: SessionId, request: Mutate) -> Outcome:
+        """Forward a change to the primary. Raises Unreachable or the primary's Fault; retrying is safe."""
+        if isinstance(request.operation, _OfHere):
+            raise BadRequest("a region grants inode numbers and leases only to its own mounts")
+        there = ChangeThere(session, request.request, request.answered, request.operation)
+        return await self._send(session, request.operation, there)
+
+    async def store(self, session: SessionId, request: Store, data: bytes) -> Outcome:
+        """Forward a data write to the primary, with the same guarantees as `change()`."""
+        there = StoreThere(session, request.request, request.answered, request.files, data)
+        return await self._send(session, StoreData(None, request.files), there)
+
+    async def declined(self, operation: Shippable | _OfHere) -> Refused:
+        """Return the reply for a change that the local log refused with EROFS. See `when_open()`."""
+        if isinstance(operation, _OfHere):
+            return NOT_AT_HOME
+        return await when_open(self._metadata.state, operation, may_forward=True)
+
+    async def _send(self, session: SessionId, operation: Shippable, request: ChangeThere | StoreThere) -> Outcome:
+        with trio.move_on_after(_ANSWER_S_MAX):
+            while True:
+                realm = may_change(self._metadata.state, operation)
+                if realm is None:
+                    return ASK_ANEW  # this region accepts the change by now
+                with DELAYS.during("region", self._name_of(realm.home)):
+                    async with self._turns.setdefault(session, trio.Lock()):
+                        reply, _ = await self._calls.ask(realm.home, request, _ANSWER_S_MAX)
+                    if not isinstance(reply, ChangedThere):
+                        raise BadRequest(f"unexpected reply {type(reply).__name__} from region {realm.home}")
+                    if reply.outcome != NOT_AT_HOME:
+                        await self._until_here(realm.home, reply.upto)
+                        return self._as_here(operation, reply.outcome)
+                await trio.sleep(_AGAIN_S)  # no longer the primary; the new one will be known soon
+        return NOT_AT_HOME
+
+    def _name_of(self, region: RegionId) -> str:
+        record = region_rows.find_region(self._metadata.state, region)
+        return str(region) if record is None else record.name
+
+    async def _until_here(self, home: RegionId, upto: LogIndex) -> None:
+        with trio.move_on_after(_COMES_S_MAX):
+            while True:
+                came, record = self._came, region_rows.find_region(self._metadata.state, home)
+                if record is not None and not record.torn and record.applied >= upto:
+                    return
+                await came.wait()
+        raise Unreachable(
+            f"region {home} applied the change, but it was not replicated back within {_COMES_S_MAX:.0f} s"
+        )
+
+    def _as_here(self, operation: Shippable, outcome: Outcome) -> Outcome:
+        """Return the outcome with the local inodes. Raises Unreachable if a newly linked inode is missing."""
+        if isinstance(outcome, Refused):
+            return outcome
+        if isinstance(operation, StoreData):  # the mount treats omitted inodes as deleted
+            outcome = replace(outcome, inodes=tuple(filterfalse(self._was_passed_by, outcome.inodes)))
+        elif isinstance(operation, SetAttributes) and any(map(self._was_passed_by, outcome.inodes)):
+            return Refused(errno.ESTALE)
+        found = [self._metadata.state.find_inode(inode.number) for inode in outcome.inodes]
+        if isinstance(operation, MakeNode | Link) and None in found:  # the mount would mistake the parent for it
+            raise Unreachable(
+                "the file was created but no longer exists: it was removed, or the primary region changed"
+            )
+        return Done(tuple(inode for inode in found if inode is not None), (), outcome.value)
+
+    def _was_passed_by(self, there: Inode) -> bool:
+        """Return whether a change to an unlinked file predates a full resync, which omits such files."""
+        state = self._metadata.state
+        realm = None if there.links else region_rows.realms(state).get(there.realm)
+        home = None if realm is None else region_rows.find_region(state, realm.home)
+        return home is not None and bool(home.marks) and there.changed <= home.marks[0][0]
+
+
+@attrs.frozen
+class ChangesOfOthers:
+    """The server side of write forwarding, which runs on every node of the primary region."""
+
+    metadata: Metadata
+    writer: FileWriter
+    sessions: SessionsOfOthers
+    levels: Levels
+    recall: Callable[[], Awaitable[None]]  # recalls a mount's exclusive lease on the volume
+
+    async def change(self, region: RegionId, request: ChangeThere) -> ChangedThere:
+        """Apply a change forwarded from another region's mount."""
+        await self.sessions.open(region, request.session)
+        await self.recall()
+        asked = Asked(request.operation, request.session, request.request, request.answered)
+        outcome = await self._told(partial(self.metadata.ask, asked))
+        return await self._answer(request.operation, as_told(self.metadata.state, request.operation, outcome))
+
+    async def store(self, region: RegionId, request: StoreThere) -> ChangedThere:
+        """Apply a data write forwarded from another region's mount."""
+        await self.sessions.open(region, request.session)
+        await self.recall()
+        store = Store(request.request, request.answered, request.files, durable=False)
+        if length := len(request.data):
+            buffer = new_buffer(length)
+            buffer[:length] = request.data
+            outcome = await self.writer.store(request.session, store, buffer, length)
+        else:
+            outcome = await self._told(partial(self.writer.store_inline, request.session, store))
+        return await self._answer(StoreData(None, request.files), outcome)
+
+    async def _told(self, submit: Callable[[Callable[[Outcome], None]], None]) -> Outcome:
+        """Submit an operation and wait for its outcome."""
+        answered = trio.Event()
+        outcomes: list[Outcome] = []
+
+        def done(outcome: Outcome) -> None:
+            outcomes.append(outcome)
+            answered.set()
+
+        submit(done)
+        self.metadata.pump()
+        await answered.wait()
+        return outcomes[0]
+
+    async def _answer(self, operation: Shippable | _OfHere, outcome: Outcome) -> ChangedThere:
+        """Wait until the change is durable at its level, and reply with an outbox index that includes it."""
+        if outcome == NOT_AT_HOME and not isinstance(operation, _OfHere):
+            outcome = await when_open(self.metadata.state, operation, may_forward=False)
+        if self.levels.is_far(outcome):
+            await self.levels.reached(outcome)
+        upto = outbox.last(self.metadata.state)
+        await self.metadata.barrier()
+        return ChangedThere(outcome, upto)

@@ -1,0 +1,1 @@
+"""Compares regions and resynchronizes those that differ."""

@@ -1,0 +1,269 @@
+"""Anti-entropy: comparison with each primary region hourly, after an outage and after a resync (ADR 27).
+
+A comparison blocks nothing. Differences are reported as findings, with paths. For a single-primary realm, the local
+versions are copied to `unshipped` and a full resync then fetches those inodes again. In an active-active realm either
+side may have data that the other lacks, so nothing is overwritten until an operator requests it. If two regions
+persistently disagree about which realms a region is the primary of, one full resync is tried, and any remaining
+disagreement is a finding.
+
+The comparison itself changes nothing. If it is interrupted, it records the reason and is scheduled again.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.geo.replication.progress import Compared, Progress, Unlike
+from dwd.geo.resync.client import first_failure
+from dwd.geo.resync.merkle_diff import READING_S_MAX, ask, descend
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.read_views import Snapshots
+from dwd.model.errors import DwError, NothingToDo, Overloaded, ProtocolMismatch
+from dwd.model.escaping import shown_name
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.region import RealmId, RegionId, Seen
+from dwd.ports import RegionCalls
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.statemachine.geo import comparison, merkle
+from dwd.statemachine.geo.comparison import Look, Moment, Verdict
+from dwd.statemachine.geo.merkle import Descent
+from dwd.statemachine.namespace.sessions import WITH_CUTS, all_apply_as
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.region_commands import CopyAnew
+from dwd.wire.region_messages import (
+    AskDigests,
+    AskLeaves,
+    AskSubtrees,
+    BeginComparing,
+    ComparingBegun,
+    Leaves,
+    RealmDigests,
+    Subtrees,
+)
+
+_log = logging.getLogger("dwd.geo")
+_EVERY_S: Final = 3600.0
+_LOOK_S: Final = 10.0
+_ANSWER_S_MAX: Final = 60.0  # for requests that read little
+_ARRIVAL_S_MAX: Final = 60.0  # fail: time for the regions to catch up with each other
+_ARRIVAL_LOOK_S: Final = 0.1
+_UNLIKE_S_MAX: Final = 60.0  # grace period for disagreement about primaries, as during a promotion
+_RESTS: Final = 9  # pause for this multiple of a comparison's duration, in case the link flaps
+
+
+class _OtherRealms(NothingToDo):
+    """The two regions disagree about whether the remote region is the primary of these realms."""
+
+    def __init__(self, realms: frozenset[RealmId]) -> None:
+        super().__init__("the two regions do not yet agree on which directories that region is the primary of")
+        self.realms = realms
+
+
+@attrs.define(eq=False)
+class Comparing:
+    """The anti-entropy service. The leader starts comparisons, and any node replies to them.
+
+    `mend` starts a full resync from a region. `keep` preserves copies of local files beforehand.
+    """
+
+    metadata: Metadata
+    snapshots: Snapshots
+    calls: RegionCalls
+    progress: Callable[[], Mapping[RegionId, Progress]]
+    mend: Callable[[RegionId], None]
+    keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]]
+
+    async def leaves(self, request: AskLeaves) -> Leaves:
+        """Describe the requested inodes for a comparing region.
+
+        Raises NothingToDo during a full resync, Overloaded if the requester's changes do not arrive in time, or
+        BadRequest.
+        """
+        await self.metadata.refresh()
+        me = self.metadata.state.volume.region
+        return Leaves(await self._look(me, request.position, request.numbers, with_paths=request.with_paths))
+
+    async def digests(self, sender: RegionId, request: AskDigests) -> RealmDigests:
+        """Return flat digests for a region without Merkle tree support. Raises NothingToDo if either side lags."""
+        its = request.position
+        comparison.check_even(self.metadata.state, sender, its)
+        return RealmDigests(
+            await self.snapshots.ask(lambda state, beat: comparison.flat_digests(state, sender, its, beat))
+        )
+
+    async def copy_anew(self, region: RegionId) -> str:
+        """Recopy a region's active-active realms if they differ, preserving the local versions first (ADR 36).
+
+        Returns a message for the operator, or an empty string if no such difference was found.
+        """
+        progress = self.progress().get(region)
+        if progress is None or progress.compared is None or not (found := progress.compared.verdict.merged):
+            return ""
+        told = f"{len(found)} active-active files and directories differ"
+        try:
+            await self._copy_anew(region, progress.compared.verdict)
+        except DwError as failure:
+            return f"{told} and were not repaired: {failure}"
+        return (
+            f"{told}: the local versions are kept in `unshipped`; all active-active directories of that primary "
+            "region are read-only here until they have been copied again"
+        )
+
+    async def _copy_anew(self, region: RegionId, verdict: Verdict) -> None:
+        if not all_apply_as(self.metadata.state, WITH_CUTS):
+            raise NothingToDo("a node in this region is too old to copy them exactly: upgrade it to this version")
+        if len(verdict.differing) + verdict.left_out >= merkle.FOUND_MAX:
+            raise NothingToDo(
+                "there may be more differences than were found: save the local files you need, and rejoin this region"
+            )
+        await self.keep(region, verdict.merged)
+        await self.metadata.perform(CopyAnew(region))
+
+    async def run(self) -> None:
+        """Run comparisons as they become due, for as long as this node is the leader."""
+        rests_until: dict[RegionId, float] = {}
+        while True:
+            await next_beat(_LOOK_S)
+            for region, progress in self.progress().items():
+                began = trio.current_time()
+                rests = began < rests_until.get(region, began) and not progress.is_just_synced
+                if rests or not self._is_due(region, progress):
+                    continue
+                progress.is_just_synced = False
+                try:
+                    await self._compare(region, progress)
+                except* DwError as failures:
+                    progress.uncompared = str(first_failure(failures))
+                now = trio.current_time()
+                rests_until[region] = now + min(_EVERY_S, _RESTS * (now - began))
+
+    def _is_due(self, region: RegionId, progress: Progress) -> bool:
+        state, last = self.metadata.state, progress.compared
+        record = region_rows.find_region(state, region)
+        if progress.problem or progress.whole or region_rows.is_witness(state) or record is None or record.witness:
+            return False
+        return last is None or progress.is_to_compare or trio.current_time() - last.when >= _EVERY_S
+
+    async def _compare(self, region: RegionId, progress: Progress) -> None:
+        if progress.lacking[0] > merkle.FOUND_MAX:
+            raise Overloaded(f"{progress.lacking[0]} of its changes must be replicated first")
+        try:
+            await self._compare_trees(region, progress)
+        except _OtherRealms as unlike:
+            if not await self._mend_realms(region, progress, unlike.realms):
+                raise
+        else:
+            progress.unlike = None
+
+    async def _mend_realms(self, region: RegionId, progress: Progress, realms: frozenset[RealmId]) -> bool:
+        """Start one full resync if a disagreement about primaries persists. Return whether it is now a finding."""
+        now = trio.current_time()
+        if progress.unlike is None or progress.unlike.realms != realms:
+            progress.unlike = Unlike(realms, now)
+        if now - progress.unlike.since < _UNLIKE_S_MAX or progress.lacking[0]:
+            return False
+        if not progress.unlike.is_synced:
+            _log.warning("region %d and this region disagree about the primary of realms %s", region, sorted(realms))
+            progress.unlike = attrs.evolve(progress.unlike, is_synced=True)
+            self.mend(region)
+            return False
+        known = region_rows.realms(self.metadata.state)
+        roots = frozenset(known[one].root if one in known and known[one].root else ROOT for one in realms)
+        named = tuple(f"the primary region of realm {one}" for one in sorted(realms)[: comparison.NAMED_MAX])
+        progress.compared, progress.uncompared, progress.is_to_compare = Compared(now, Verdict(roots), named), "", True
+        return True
+
+    async def _compare_trees(self, region: RegionId, progress: Progress) -> None:
+        if not comparison.realms_of(self.metadata.state, region):  # it may have become a primary unnoticed
+            there = await ask(self.calls, region, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
+            _check_same_realms(comparison.moment(self.metadata.state, region), there.look.moment)
+            progress.compared, progress.is_to_compare = Compared(trio.current_time(), Verdict(), ()), False
+            return
+        descent, began = await self._descend(region)
+        verdict = await self._judge(region, descent, began) if descent.found else Verdict()
+        if descent.is_cut and not verdict.differing:
+            raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed during the comparison")
+        paths = await self._paths(region, sorted(verdict.differing)[: comparison.NAMED_MAX])
+        tried = progress.compared.verdict if progress.compared else Verdict()
+        # do not repeat a failed repair: each attempt stalls replication
+        is_new = bool(verdict.mendable - tried.mendable)
+        unmended = await self._prepare(region, verdict) if is_new else ""
+        if unmended:
+            verdict = attrs.evolve(verdict, mendable=tried.mendable)  # no repair was attempted
+        progress.compared, progress.uncompared = Compared(trio.current_time(), verdict, paths, unmended), ""
+        progress.is_to_compare = False
+        level, counts = logging.WARNING if paths else logging.INFO, (len(verdict.differing), verdict.left_out)
+        told = "".join(f"; {path}" for path in paths)
+        _log.log(level, "compared with region %d: %d inodes differ, %d changed meanwhile%s", region, *counts, told)
+        if is_new and not unmended:
+            self.mend(region)
+
+    async def _prepare(self, region: RegionId, verdict: Verdict) -> str:
+        """Preserve the files that a repair would overwrite, since the primary may be the side that is wrong.
+
+        Returns the reason why that is not possible, or an empty string.
+        """
+        if verdict.doubts.is_partial:
+            return "there may be more differences than were found"
+        try:
+            if verdict.at_stake:
+                await self.keep(region, verdict.at_stake)
+        except DwError as failure:
+            return str(failure)
+        return ""
+
+    async def _descend(self, region: RegionId) -> tuple[Descent, tuple[Moment, Moment]]:
+        """Diff a local and a remote snapshot, and return the differences and both snapshots' positions."""
+        comparison.moment(self.metadata.state, region)  # fail before opening a snapshot
+        async with self.snapshots.held() as state:
+            ours = comparison.moment(state, region)
+            begun = await ask(self.calls, region, BeginComparing(), ComparingBegun, _ANSWER_S_MAX)
+            if begun.version != merkle.VERSION:
+                versions = f"it uses digest version {begun.version}, but this region uses version {merkle.VERSION}"
+                raise ProtocolMismatch(f"{versions}: upgrade the older region")
+            _check_same_realms(ours, begun.moment)
+            descent = await descend(self.calls, region, state, AskSubtrees(begun.comparison, ()), begun.lasts)
+        with suppress(DwError):  # otherwise its snapshot times out
+            await ask(self.calls, region, AskSubtrees(begun.comparison, ()), Subtrees, _ANSWER_S_MAX)
+        return descent, (ours, begun.moment)
+
+    async def _judge(self, region: RegionId, descent: Descent, began: tuple[Moment, Moment]) -> Verdict:
+        numbers = tuple(descent.found)
+        before = await self._look(region, began[1].position, numbers)
+        there = (await ask(self.calls, region, AskLeaves(numbers, before.moment.position), Leaves, READING_S_MAX)).look
+        looks = before, there, await self._look(region, there.moment.position, numbers)
+        _check_same_realms(*began, *(look.moment for look in looks))
+        return comparison.judge(self.metadata.state, descent.found, began, looks)
+
+    async def _paths(self, region: RegionId, numbers: Sequence[InodeNumber]) -> tuple[str, ...]:
+        """Return the paths of the inodes, asking the remote region about those that have no local name."""
+        if not numbers:
+            return ()
+        found = dict((await self._look(region, (), numbers, with_paths=True)).paths)
+        if nameless := tuple(number for number in numbers if number not in found):
+            request = AskLeaves(nameless, (), with_paths=True)
+            found.update((await ask(self.calls, region, request, Leaves, READING_S_MAX)).look.paths)
+        return tuple(shown_name(found[number]) if number in found else f"inode {number}" for number in numbers)
+
+    async def _look(
+        self, home: RegionId, other: Seen, numbers: Collection[InodeNumber], *, with_paths: bool = False
+    ) -> Look:
+        """Wait until this region has reached position `other`, then read the given inodes from a snapshot."""
+        deadline = trio.current_time() + _ARRIVAL_S_MAX
+        while names := comparison.lacking(self.metadata.state, home, other):
+            if trio.current_time() > deadline:
+                raise Overloaded(
+                    f"changes from region {', '.join(names)} are not reaching one of the two regions being compared"
+                )
+            await trio.sleep(_ARRIVAL_LOOK_S)
+        return await self.snapshots.ask(lambda state, _: comparison.look(state, home, numbers, with_paths=with_paths))
+
+
+def _check_same_realms(*moments: Moment) -> None:
+    told = [frozenset(one.realms) for one in moments]
+    if unlike := frozenset.union(*told) - frozenset.intersection(*told):
+        raise _OtherRealms(unlike)

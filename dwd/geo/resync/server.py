@@ -1,0 +1,167 @@
+"""Server side of full resyncs and comparisons. Each is served from one snapshot, one request at a time.
+
+Requests are idempotent. An idle snapshot is released, because it prevents truncation of the state store's log. A client
+that returns later starts a new resync, which sends only what it still lacks. File data is also served as of the
+snapshot: the start of a resync is logged, so that any leader retains the segments.
+"""
+
+import secrets
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
+from typing import Final, TypeVar
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.consensus.consensus import Consensus
+from dwd.geo.core.resync_source import Laid, answer, begin, laid, weigh
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.read_views import Beat, in_thread
+from dwd.model.errors import NothingToDo
+from dwd.model.ids import LogIndex
+from dwd.model.region import RegionId
+from dwd.statemachine.geo import comparison, merkle, stable_cut
+from dwd.statemachine.namespace.sessions import WITH_AWAITED_SYNCS, all_nodes_are
+from dwd.statemachine.schema.region_commands import AwaitSync
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.store import Store
+from dwd.wire.region_messages import (
+    AskSubtrees,
+    AskSync,
+    BeginSync,
+    ComparingBegun,
+    FetchFiles,
+    Subtrees,
+    SyncAnswer,
+    SyncBegun,
+)
+
+_T = TypeVar("_T")
+_IDLE_S: Final = 120.0
+_SYNC_BITS: Final = 62
+_GIVEN_UP: Final = "the source region has released that snapshot: starting again"
+
+
+@attrs.define(eq=False)
+class _Sync:
+    id: int
+    stack: ExitStack
+    state: State
+    tree: merkle.Tree
+    single_home_tree: merkle.Tree
+    asked: float
+    moment: LogIndex  # as reported in Begun
+    lock: trio.Lock = attrs.field(factory=trio.Lock)
+    is_over: bool = False  # aborts a long scan, so that it does not delay the next resync
+
+
+class Telling:
+    """The resync and comparison server, which runs on every node."""
+
+    def __init__(
+        self, consensus: Consensus, open_snapshot: Callable[[], AbstractContextManager[Store]], metadata: Metadata
+    ) -> None:
+        self._consensus = consensus
+        self._metadata = metadata
+        self._open_snapshot = open_snapshot
+        self._syncs: dict[RegionId, _Sync] = {}
+
+    async def begin(self, region: RegionId, request: BeginSync) -> SyncBegun:
+        """Start a resync, replacing the region's previous one. Raises Unreachable if the state may be stale."""
+        if all_nodes_are(self._metadata.state, WITH_AWAITED_SYNCS):
+            await self._metadata.perform(AwaitSync(region))
+        sync = await self._open(region)
+        begun = begin(sync.state)
+        if request.cut:
+            sync.state, cut = await self._ask(region, sync.id, lambda sync, _: stable_cut.cut(sync.state, region))
+            begun, sync.moment = replace(begun, cut=cut), cut.steady
+        return SyncBegun(sync.id, begun)
+
+    async def begin_comparing(self, region: RegionId) -> ComparingBegun:
+        """Start a comparison, like `begin()`. Also raises NothingToDo while this region is being resynced."""
+        sync = await self._open(region)
+        try:
+            moment = comparison.moment(sync.state, sync.state.volume.region)
+        except NothingToDo:
+            await self._end(region)
+            raise
+        return ComparingBegun(sync.id, merkle.VERSION, moment, merkle.lasts(sync.state))
+
+    async def _open(self, region: RegionId) -> _Sync:
+        await self._consensus.reads.barrier()
+        await self._consensus.flush()
+        await self._end(region)
+        stack = ExitStack()
+        state = await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
+        me = state.volume.region
+        tree, part = (merkle.Tree(state, comparison.realms_of(state, me, single_home=one)) for one in (False, True))
+        number, now = secrets.randbits(_SYNC_BITS), trio.current_time()
+        self._syncs[region] = sync = _Sync(number, stack, state, tree, part, now, state.volume.changed)
+        return sync
+
+    async def answer(self, region: RegionId, request: AskSync) -> SyncAnswer:
+        """Return what has changed since the region's copy. Raises NothingToDo if the resync is not open."""
+
+        def question(sync: _Sync, _: Beat) -> SyncAnswer:
+            weight = 0 if request.weigh is None else weigh(sync.state, request.wanted, request.weigh)
+            return SyncAnswer(answer(sync.state, request.wanted), weight)
+
+        return await self._ask(region, request.sync, question)
+
+    async def laid(self, region: RegionId, request: FetchFiles) -> Laid:
+        """Return the extents of the requested ranges, if the request refers to the region's open snapshot."""
+        sync = self._syncs.get(region)
+        if sync is None or request.origin is not None or request.moment != sync.moment:
+            return {}
+        with suppress(NothingToDo):
+            return await self._ask(region, sync.id, lambda sync, _: laid(sync.state, request.files))
+        return {}
+
+    async def subtrees(self, region: RegionId, request: AskSubtrees) -> Subtrees:
+        """Return Merkle subtree digests. A request without spans ends the comparison.
+
+        Raises NothingToDo if the snapshot is not open, or BadRequest.
+        """
+
+        def question(sync: _Sync, beat: Beat) -> tuple[merkle.Subtree, ...]:
+            def go_on(done: int) -> None:
+                beat(done)
+                if sync.is_over:
+                    raise NothingToDo(_GIVEN_UP)
+
+            return (sync.single_home_tree if request.single_home else sync.tree).subtrees(request.spans, go_on)
+
+        found = await self._ask(region, request.snapshot, question)
+        if not request.spans and self._is_open(region, request.snapshot):
+            await self._end(region)
+        return Subtrees(found)
+
+    def _is_open(self, region: RegionId, number: int) -> bool:
+        return region in self._syncs and self._syncs[region].id == number
+
+    async def _ask(self, region: RegionId, number: int, question: Callable[[_Sync, Beat], _T]) -> _T:
+        if not self._is_open(region, number):
+            raise NothingToDo(_GIVEN_UP)
+        sync = self._syncs[region]
+        async with sync.lock:
+            if sync.is_over:
+                raise NothingToDo(_GIVEN_UP)
+            found = await in_thread(lambda beat: question(sync, beat))
+            sync.asked = trio.current_time()
+            return found
+
+    async def run(self) -> None:
+        """Release idle snapshots periodically."""
+        while True:
+            await trio.sleep(_IDLE_S / 4)
+            for region, sync in list(self._syncs.items()):
+                if trio.current_time() - sync.asked > _IDLE_S and not sync.lock.locked():
+                    await self._end(region)
+
+    async def _end(self, region: RegionId) -> None:
+        sync = self._syncs.pop(region, None)
+        if sync is not None:
+            sync.is_over = True
+            async with sync.lock:
+                sync.stack.close()

@@ -1,0 +1,265 @@
+"""A node's data directory (DATA): its identity, lock and layout.
+
+identity      the volume's identity (dwd.codec.volume_identity)
+lock          held by the daemon that owns the directory
+wal/          the write-ahead log
+store/        the state store
+snapshots/    state store snapshots for other nodes, if any (dwd.metastore.snapshot_files)
+mirrors       the current set of metadata mirrors, if any (dwd.codec.mirror_set)
+reach         high-water marks of this node's term and log length (dwd.codec.high_water_mark)
+restored/     an incomplete replacement for a damaged log and state store
+renewed/      the completed replacement; if a power failure interrupts its installation, the next start resumes it
+damaged/      the log and state store that were most recently replaced
+unshipped/    local changes that never reached another region (dwd.geo.io.unshipped_store)
+bricks/       the bricks, unless they were placed elsewhere
+diverged      marks a replica that diverged and must not be started (dwd.metastore.diverged_file)
+mutes         temporarily muted health findings
+http.port     the most recently used HTTP port
+dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
+"""
+
+import fcntl
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, Self
+
+import attrs
+
+from dwd.codec.mirror_set import MirrorSet, encode_mirror_set
+from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_identity
+from dwd.host.durable_files import make_directories, read_small, replace_file, sync_directory, sync_names
+from dwd.model.errors import CorruptIdentity, DataBusy, FormatTooNew, StoreFailed, VolumeMismatch
+from dwd.model.escaping import shown_name
+from dwd.ports import BrickSpace
+
+ADMIN_SOCKET: Final = "dwd.sock"
+MOUNT_SOCKET: Final = "mount.sock"
+MUTES: Final = "mutes"  # see dwd.daemon.operator_files
+DIVERGED: Final = "diverged"  # see dwd.metastore.diverged_file
+BUDGET: Final = "budget"  # see dwd.daemon.operator_files
+HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
+_IDENTITY: Final = "identity"
+_LOCK: Final = "lock"
+_LOGS: Final = ("dwd.log", "dwd.log.1", "dwfs.log", "dwfs.log.1")
+_SET: Final = "mirrors"
+_REACH: Final = "reach"
+_RESTORED: Final = "restored"
+_RENEWED: Final = "renewed"
+_DAMAGED: Final = "damaged"
+_WAL: Final = "wal"
+_STORE: Final = "store"
+_SNAPSHOTS: Final = "snapshots"
+_OURS: Final = frozenset(
+    {
+        *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
+        *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks"),
+        *(BUDGET, BUDGET + ".new"),
+        *("unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
+        *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),
+    }
+)
+
+
+class DataFolder:
+    """An existing data directory, locked by this process until close()."""
+
+    def __init__(self, path: Path, lock: int) -> None:
+        self.path: Final = path
+        self._lock = lock
+
+    @classmethod
+    def open(cls, path: Path) -> Self:
+        """Lock the data directory, creating it if necessary.
+
+        Raises:
+            DataBusy: another daemon holds the lock.
+            VolumeMismatch: the directory contains unrelated files.
+            StoreFailed: the directory cannot be created or written.
+        """
+        try:
+            make_directories(path)
+            if not (path / _IDENTITY).exists():
+                sync_names(path)  # the directory itself may be new and not yet durable
+            lock = os.open(path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        except OSError as error:
+            raise StoreFailed(f"data directory {path}: {error.strerror}; specify a writable directory") from error
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            os.close(lock)
+            raise DataBusy(
+                f"data directory {path}: in use by another dwd; stop it first (dwd stop --data {path})"
+            ) from error
+        return cls(path, lock)
+
+    def close(self) -> None:
+        """Release the lock."""
+        os.close(self._lock)
+
+    def identity(self) -> VolumeIdentity | None:
+        """Return the volume's identity, or None if the directory holds no volume yet.
+
+        Raises:
+            VolumeMismatch: the directory contains unrelated files.
+            CorruptIdentity, FormatTooNew: the identity cannot be read.
+        """
+        return read_identity(self.path)
+
+    def put_identity(self, identity: VolumeIdentity) -> None:
+        """Durably store the volume's identity. Raises Fault."""
+        try:
+            replace_file(self.path / _IDENTITY, encode_identity(identity))
+        except OSError as error:
+            raise StoreFailed(f"{self.path / _IDENTITY}: {error.strerror}") from error
+
+    @property
+    def wal(self) -> Path:
+        """The WAL directory."""
+        return self.path / _WAL
+
+    @property
+    def store(self) -> Path:
+        """The state store's database file."""
+        return self.path / _STORE / "namespace.db"
+
+    @property
+    def snapshots(self) -> Path:
+        """The directory of the state store snapshots that are served to other nodes."""
+        return self.path / _SNAPSHOTS
+
+    @property
+    def in_cluster(self) -> bool:
+        """Whether the node belongs to a cluster or is about to."""
+        return (self.path / "cluster").is_dir()
+
+    @property
+    def reach(self) -> Path:
+        """The file that holds the high-water marks, separately from the log."""
+        return self.path / _REACH
+
+    @property
+    def set(self) -> Path:
+        """The file that lists the current metadata mirrors."""
+        return self.path / _SET
+
+    def put_set(self, mirrors: MirrorSet) -> None:
+        """Durably store the set of metadata mirrors. Raises StoreFailed."""
+        try:
+            replace_file(self.set, encode_mirror_set(mirrors))
+        except OSError as error:
+            raise StoreFailed(
+                f"{self.set}: {error.strerror}; check the data directory's disk, or free up space on it"
+            ) from error
+
+    def begin_restoring(self) -> "Restoring":
+        """Create an empty staging directory for a replacement log and state store. Raises StoreFailed."""
+        new = self.path / _RESTORED
+        with _store_errors(new):
+            shutil.rmtree(new, ignore_errors=True)
+            (new / _STORE).mkdir(parents=True, mode=0o700)
+        return Restoring(new / _WAL, new / _STORE / self.store.name)
+
+    def end_restoring(self) -> None:
+        """Install the staged log and state store, moving the old ones to damaged/. Raises StoreFailed.
+
+        The replacement is atomic: if a power failure interrupts it, finish_restoring() completes it.
+        """
+        new = self.path / _RESTORED
+        with _store_errors(self.path):
+            for folder in (*sorted(new.iterdir()), new):
+                sync_directory(folder)
+            shutil.rmtree(self.path / _DAMAGED, ignore_errors=True)
+            new.rename(self.path / _RENEWED)
+            sync_directory(self.path)
+        self.finish_restoring()
+
+    def finish_restoring(self) -> None:
+        """Install a completely staged replacement, if there is one. Raises StoreFailed."""
+        new, aside = self.path / _RENEWED, self.path / _DAMAGED
+        if not new.is_dir():
+            return
+        with _store_errors(self.path):
+            aside.mkdir(mode=0o700, exist_ok=True)
+            for name in (_STORE, _WAL):
+                if not (new / name).exists():
+                    continue  # already installed, or not being replaced
+                if (self.path / name).exists():
+                    shutil.rmtree(aside / name, ignore_errors=True)
+                    (self.path / name).rename(aside / name)
+                (new / name).rename(self.path / name)
+            sync_directory(self.path)
+            shutil.rmtree(new, ignore_errors=True)
+
+    def brick(self, written: str) -> Path:
+        """Resolve a brick path as stored in the identity."""
+        return self.path / written
+
+    def space(self) -> BrickSpace:
+        """Return the capacity and free space of the metadata device. Raises StoreFailed."""
+        try:
+            found = os.statvfs(self.path)
+            device = self.path.stat().st_dev
+        except OSError as error:
+            raise StoreFailed(f"data directory {self.path}: {error.strerror}") from error
+        return BrickSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device)
+
+    def wal_bytes(self) -> int:
+        """Return the total size of the WAL files in bytes. Raises StoreFailed."""
+        total = 0
+        try:
+            for file in self.wal.glob("*.wal"):
+                with suppress(FileNotFoundError):  # another thread may be deleting old files
+                    total += file.stat().st_size
+        except OSError as error:
+            raise StoreFailed(f"{self.wal}: {error.strerror}") from error
+        return total
+
+
+@attrs.frozen
+class Restoring:
+    """The staging paths for a replacement log and state store."""
+
+    wal: Path
+    store: Path
+
+
+@contextmanager
+def _store_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StoreFailed(f"{path}: {error.strerror}") from error
+
+
+def holds_remains(folder: Path) -> bool:
+    """Return whether a directory contains only the remains of a volume that lost its identity."""
+    return set(os.listdir(folder)) <= _OURS | {_WAL, _STORE, _IDENTITY}
+
+
+def read_identity(folder: Path) -> VolumeIdentity | None:
+    """Like DataFolder.identity(), but without holding the directory's lock."""
+    path = folder / _IDENTITY
+    try:
+        if not path.exists():
+            _check_no_strangers(folder)
+            return None
+        return decode_identity(read_small(path))
+    except CorruptIdentity as fault:
+        raise CorruptIdentity(f"{path}: {fault}; restore it from a backup") from fault
+    except FormatTooNew as refusal:
+        raise FormatTooNew(f"{path}: {refusal}") from refusal
+    except OSError as error:
+        raise CorruptIdentity(f"{path}: {error.strerror}") from error
+
+
+def _check_no_strangers(folder: Path) -> None:
+    strangers = sorted(set(os.listdir(folder)) - _OURS)
+    if strangers:
+        some = ", ".join(shown_name(os.fsencode(name)) for name in strangers[:3])
+        raise VolumeMismatch(
+            f"data directory {folder} contains {some}, but no volume; specify an empty directory, or restore "
+            f"{folder / _IDENTITY}"
+        )

@@ -1,0 +1,1 @@
+"""Background maintenance: repair, scrub, rebalance, compaction, garbage collection and fsck."""

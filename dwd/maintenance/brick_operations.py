@@ -1,0 +1,264 @@
+"""Admin operations on bricks: list, add, drain, undrain, reweight and rebalance.
+
+All checks run before anything changes, and repeating a command completes it after a crash. The data itself is moved by
+`Mover` and `Healer`, which follow the brick records.
+"""
+
+import math
+import os
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.maintenance.brick_checks import DrainCost, check_drain, drain_cost, with_awaited
+from dwd.maintenance.brick_registry import BrickRegister
+from dwd.maintenance.eta import Rate
+from dwd.maintenance.loss_impact import Held, held_on
+from dwd.maintenance.rebalance import Mover
+from dwd.metadata.read_views import Beat, ShowProgress, Snapshots
+from dwd.model.errors import BadConfig, NothingToDo, Stalled
+from dwd.model.escaping import shown_name
+from dwd.model.ids import BrickId, LogIndex, NodeId
+from dwd.model.topology import Domain, Standing, default_domain, parse_domain
+from dwd.model.units import NS_PER_S
+from dwd.placement.balance import MovePlan, plan_balance
+from dwd.placement.rendezvous import Candidate
+from dwd.placement.usage import holdings
+from dwd.segments.diagnosis import candidates
+from dwd.statemachine.schema.records import BrickRecord
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.protocol import Progress
+from dwd.wire.admin.reports_bricks import BalanceReport, BrickListReport, BrickReport, BrickRow
+
+_WEIGHT_MAX: Final = 1e9  # the minimum is its reciprocal, because placement divides weights by each other
+_POLL_S: Final = 0.5
+_STALLED_S: Final = 150.0  # long enough for two rebalancer retries
+_POLL_SHARE: Final = 10  # the poll interval is at least this multiple of the time a count takes
+_BALANCE_MOVES_MAX: Final = 10_000  # moves planned for an estimate; the rest appear only in its totals
+
+
+@attrs.define(eq=False)
+class BrickOperations:
+    """The brick operations that keep all data readable."""
+
+    register: BrickRegister
+    mover: Mover
+    snapshots: Snapshots
+    rate: Callable[[], Rate]
+    mirrored_on: Callable[[], Collection[BrickId]]  # bricks that mirror the log and the state store
+
+    async def list(self) -> BrickListReport:
+        """List every brick that has not been removed."""
+        held = await self.snapshots.ask(held_on)
+        await self.register.bricks.measure()
+        rooms = self.register.bricks.rooms()
+        mirrors = self.mirrored_on()
+        rows = []
+        for record in self.register.present():
+            room, holding = rooms.get(record.id), held.get(record.id, Held())
+            rows.append(
+                BrickRow(
+                    id=record.id,
+                    path=self.register.shown_path(record.id),
+                    state=self.register.state(record.id),
+                    standing=self.register.standing(record.id),
+                    weight=record.weight,
+                    domain=record.domain,
+                    total=0 if room is None else room.total,
+                    free=0 if room is None else room.free,
+                    shards=holding.shards,
+                    held=holding.bytes,
+                    metadata=record.id in mirrors,
+                    since=record.since // NS_PER_S,
+                    evidence=self.register.evidence(record.id),
+                )
+            )
+        return BrickListReport(bricks=tuple(rows))
+
+    # ---- add ----
+
+    async def add(self, folder: Path, weight: float, domain: str) -> BrickReport:
+        """Add an empty or nonexistent directory as a brick, and start rebalancing.
+
+        Raises:
+            BadConfig, VolumeMismatch, BrickFault, NoSpace: the directory cannot become a brick.
+        """
+        place = await self._check_new(folder, weight, domain)
+        node = self.register.places.identity.node
+        async with self.register.changing():
+            number = await self._unregistered(folder)
+            if number is None:
+                number = self.register.next_id()
+                await trio.to_thread.run_sync(self.register.places.add_place, folder, number)
+            record = BrickRecord(LogIndex(0), number, b"", node, weight, Standing.ACTIVE, place.text, "", 0)
+            await self.register.take_in(record)
+        self.mover.balance()
+        return self._report(number, Held(), dry_run=False)
+
+    async def would_add(self, folder: Path, weight: float, domain: str) -> BrickReport:
+        """Estimate what the rebalance after `add` would move. Raises the same errors as `add`."""
+        place = await self._check_new(folder, weight, domain)
+        register = self.register
+        number = await self._unregistered(folder)
+        if number is None:
+            number = register.next_id()
+            await trio.to_thread.run_sync(register.places.check_addition, folder, abandon_on_cancel=True)
+        new = Candidate(number, weight, place.at(register.bricks.level, number))
+        planned = await self._plan_balance([*candidates(register.bricks, within_reserve=False), new])
+        report = self._report(number, Held(0, planned.least), dry_run=True)
+        return replace(report, path=shown_name(os.fsencode(folder)), standing="active", weight=weight)
+
+    async def _check_new(self, folder: Path, weight: float, domain: str) -> Domain:
+        """Validate a new brick and return its failure domain. Raises BadConfig."""
+        _check_weight(weight)
+        await check_folder(folder)
+        return parse_domain(domain) if domain else self._own_domain(self.register.places.identity.node)
+
+    def _own_domain(self, node: NodeId) -> Domain:
+        """Return this node's failure domain, from its record if it has one."""
+        known = self.register.metadata.state.find_node(node)
+        return default_domain(node) if known is None else known.domain
+
+    async def _unregistered(self, folder: Path) -> BrickId | None:
+        """Return the id assigned by an `add` that was interrupted before it wrote the record, if any."""
+        register = self.register
+        for place in register.places.identity.bricks:
+            known = register.metadata.state.find_brick(place.id)
+            if known is None and await register.is_at(place.id, folder):
+                return place.id
+        return None
+
+    # ---- drain ----
+
+    async def drain(self, number: BrickId, *, force: bool, dry_run: bool) -> BrickReport:
+        """Start moving all shards off a brick.
+
+        Raises:
+            UnknownBrick: there is no such brick.
+            NotSafe: it is the last writable brick, or its shards cannot be placed elsewhere.
+        """
+        self.register.record(number)
+        await self.register.bricks.measure()
+        known, rooms = candidates(self.register.bricks, within_reserve=True), self.register.bricks.rooms()
+        cost = await self.snapshots.ask(lambda state, beat: drain_cost(state, number, known, rooms, beat))
+        if not force:
+            check_drain(number, cost)
+        if not dry_run:
+            await self._stand(number, Standing.DRAINING, "drained by an operator")
+        report = self._report(number, cost.held, dry_run=dry_run)
+        exposed = () if cost.exposed is None else cost.exposed.rows
+        return replace(report, exposed=exposed, warning=with_awaited(_drain_warning(cost), cost.awaited))
+
+    async def take_back(self, number: BrickId, *, dry_run: bool) -> BrickReport:
+        """Return a draining or ejected brick to service. Raises UnknownBrick, NothingToDo."""
+        if self.register.record(number).standing is Standing.ACTIVE:
+            raise NothingToDo(f"brick {number} is already in service")
+        if not dry_run:
+            await self._stand(number, Standing.ACTIVE, "")
+        return self._report(number, Held((await self.register.held(number)).shards), dry_run=dry_run)
+
+    async def _stand(self, number: BrickId, standing: Standing, note: str) -> None:
+        async with self.register.changing():
+            await self.register.put(replace(self.register.record(number), standing=standing, note=note))
+        self.mover.wake()
+
+    async def wait_empty(self, number: BrickId, show: ShowProgress) -> None:
+        """Wait until a brick is empty or no longer draining. Raises Stalled if there is no progress."""
+        total, least, moved_at = 0, math.inf, trio.current_time()
+        while self.register.standing(number) == "draining":
+            began = trio.current_time()
+            held = await self.register.held(number)
+            total = max(total, held.bytes)
+            show(Progress(total - held.bytes, total, "bytes", f"off brick {number}"))
+            if not held.shards:
+                return
+            if held.shards < least:
+                least, moved_at = held.shards, began
+            elif began - moved_at > _STALLED_S:
+                why = self.mover.status().problem or "no other brick accepts them, or the brick cannot be read"
+                raise Stalled(
+                    f"the last {held.shards} shards on brick {number} have not moved for {_STALLED_S:.0f} s: {why}"
+                )
+            await trio.sleep(max(_POLL_S, _POLL_SHARE * (trio.current_time() - began)))
+
+    # ---- weigh, balance ----
+
+    async def weigh(self, number: BrickId, weight: float) -> BrickReport:
+        """Set a brick's weight and start rebalancing. Raises UnknownBrick, BadConfig."""
+        _check_weight(weight)
+        self.register.record(number)
+        async with self.register.changing():
+            await self.register.put(replace(self.register.record(number), weight=weight))
+        self.mover.balance()
+        return self._report(number, Held((await self.register.held(number)).shards), dry_run=False)
+
+    async def would_weigh(self, number: BrickId, weight: float) -> BrickReport:
+        """Estimate what the rebalance after `weigh` would move. Raises the same errors as `weigh`."""
+        _check_weight(weight)
+        self.register.record(number)
+        known = [  # a brick that is not writable keeps weight 0
+            attrs.evolve(one, weight=weight) if one.brick == number and one.weight else one
+            for one in candidates(self.register.bricks, within_reserve=False)
+        ]
+        held, planned = await self.register.held(number), await self._plan_balance(known)
+        return replace(self._report(number, Held(held.shards, planned.least), dry_run=True), weight=weight)
+
+    async def _plan_balance(self, known: Collection[Candidate], show: ShowProgress | None = None) -> MovePlan:
+        def plan(state: State, _: Beat) -> MovePlan:
+            held = holdings(state.segments(b"S"))
+            return plan_balance(state.segments(b"S"), held, known, _BALANCE_MOVES_MAX)
+
+        return await self.snapshots.ask(plan, show)
+
+    async def balance(self, *, dry_run: bool, show: ShowProgress) -> BalanceReport:
+        """Start rebalancing so that every brick holds its weighted share, and return an estimate."""
+        planned = await self._plan_balance(candidates(self.register.bricks, within_reserve=False), show)
+        if not dry_run:
+            self.mover.balance()
+        to_move = planned.bytes + planned.left
+        return BalanceReport(
+            dry_run=dry_run, bytes_to_move=to_move, least=planned.least, seconds=self.rate().seconds(2 * to_move)
+        )
+
+    def _report(self, number: BrickId, held: Held, *, dry_run: bool) -> BrickReport:
+        return BrickReport(
+            id=number,
+            path=self.register.shown_path(number),
+            standing=self.register.standing(number),
+            weight=self.register.weight(number),
+            dry_run=dry_run,
+            shards=held.shards,
+            bytes_to_move=held.bytes,
+            seconds=self.rate().seconds(2 * held.bytes),
+            warning="",
+            exposed=(),
+        )
+
+
+async def check_folder(folder: Path) -> None:
+    """Raise BadConfig if the path is invalid or relative; the daemon has its own working directory."""
+    if not folder.is_absolute():
+        raise BadConfig(f"directory {folder}: the path must be absolute, beginning with /")
+    try:
+        await trio.to_thread.run_sync(lambda: (folder.exists(), folder.resolve().exists()), abandon_on_cancel=True)
+    except (OSError, ValueError, RuntimeError) as error:  # pathlib raises these for a NUL and for symlink loops
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise BadConfig(f"directory {folder} cannot be accessed ({reason}): choose another") from error
+
+
+def _check_weight(weight: float) -> None:
+    if not 1 / _WEIGHT_MAX <= weight <= _WEIGHT_MAX:
+        raise BadConfig(
+            f"weight {weight:g}: must be between {1 / _WEIGHT_MAX:g} and {_WEIGHT_MAX:g}; to take a brick out of "
+            "service, drain it"
+        )
+
+
+def _drain_warning(cost: DrainCost) -> str:
+    if cost.is_last:
+        return "it is the last writable brick: nothing can be written until another is added"
+    return cost.obstacle

@@ -1,0 +1,236 @@
+"""Primitives for brick operations, which keep the brick records and the live brick set consistent.
+
+Operations run one at a time and complete even if the caller is cancelled. A record is made durable before it takes
+effect.
+"""
+
+import errno
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Final, Protocol
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.conditions import Condition
+from dwd.codec.volume_identity import BrickPlace, VolumeIdentity
+from dwd.maintenance.loss_impact import Held
+from dwd.metadata.cas_retry import put
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import BadConfig, NamespaceRefusal, Overloaded, UnknownBrick
+from dwd.model.escaping import shown_name
+from dwd.model.ids import BrickId, brick_range
+from dwd.model.topology import Level, Standing, parse_domain
+from dwd.placement.usage import shard_bytes
+from dwd.ports import Brick
+from dwd.runtime.shield import finishing
+from dwd.runtime.time_slicing import Leisure
+from dwd.segments.segments import Segments
+from dwd.statemachine.schema.records import BrickRecord
+from dwd.wire.admin.reports_bricks import ConditionName, StandingName
+
+_POLL_S: Final = 0.05
+_ANSWER_S_MAX: Final = 5.0  # timeout for resolving a path
+_CHUNK: Final = 256  # segments counted between yields
+_STANDINGS: Final[dict[Standing, StandingName]] = {
+    Standing.ACTIVE: "active",
+    Standing.DRAINING: "draining",
+    Standing.EJECTED: "ejected",
+    Standing.REMOVED: "removed",
+}
+_CONDITIONS: Final[dict[Condition, ConditionName]] = {
+    Condition.ONLINE: "online",
+    Condition.SUSPECTED: "suspected",
+    Condition.MISSING: "missing",
+    Condition.FAULTED: "faulted",
+    Condition.FOREIGN: "other-volume",
+}
+
+
+class Places(Protocol):
+    """The directories of this node's bricks (see `dwd.bricks.io.locations`). Changes block."""
+
+    @property
+    def identity(self) -> VolumeIdentity:
+        """The current volume identity."""
+
+    def path(self, id_: BrickId) -> Path:
+        """Return a brick's directory. Raises BadConfig if this node has no such brick."""
+
+    def check_addition(self, path: Path) -> None:
+        """Run the checks of `add_place` without changing anything."""
+
+    def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
+        """Initialize a nonexistent or empty directory as a brick."""
+
+    def check_replacement(self, id_: BrickId, path: Path) -> None:
+        """Run the checks of `replace_place` without changing anything."""
+
+    def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
+        """Assign a brick to another directory, which must be nonexistent or empty."""
+
+    def drop_place(self, id_: BrickId) -> None:
+        """Remove a brick from the list."""
+
+
+@attrs.define(eq=False)
+class BrickRegister:
+    """The registry shared by all operations that change bricks."""
+
+    metadata: Metadata
+    segments: Segments
+    places: Places
+    open_brick: Callable[[BrickId], Brick]  # opens the brick now in that directory; blocks
+    _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+
+    @property
+    def bricks(self) -> Bricks:
+        """The live brick set."""
+        return self.segments.brick_set
+
+    @asynccontextmanager
+    async def changing(self) -> AsyncIterator[None]:
+        """Hold the brick change lock, and shield the change from cancellation."""
+        async with self._changing, finishing():
+            yield
+
+    # ---- records ----
+
+    def record(self, number: BrickId) -> BrickRecord:
+        """Return the record of a brick that has not been removed. Raises UnknownBrick."""
+        found = self.metadata.state.find_brick(number)
+        if found is None or found.standing is Standing.REMOVED:
+            known = ", ".join(str(record.id) for record in self.present())
+            raise UnknownBrick(f"there is no brick {number}; known bricks: {known or 'none'}")
+        return found
+
+    def present(self) -> list[BrickRecord]:
+        """Return the records of all bricks that have not been removed."""
+        return [record for record in self.metadata.state.bricks() if record.standing is not Standing.REMOVED]
+
+    def domains(self, level: Level) -> int:
+        """Count the failure domains at `level` that have in-service bricks, including offline ones."""
+        serving = (record for record in self.present() if record.standing is Standing.ACTIVE)
+        return len({parse_domain(record.domain).at(level, record.id) for record in serving})
+
+    def absent(self) -> set[BrickId]:
+        """Return the bricks that are currently unreadable."""
+        here = self.bricks.online()
+        return {record.id for record in self.metadata.state.bricks() if record.id not in here}
+
+    def next_id(self) -> BrickId:
+        """Return a never-used brick id from this node's range. Raises Overloaded if the range is exhausted."""
+        own = brick_range(self.places.identity.node)
+        recorded = (record.id for record in self.metadata.state.bricks())
+        placed = (place.id for place in self.places.identity.bricks)
+        number = max((one for one in (*recorded, *placed) if one in own), default=own.start - 1) + 1
+        if number not in own:
+            raise Overloaded(f"this node has used all of its {len(own)} brick ids, and ids are never reused")
+        return BrickId(number)
+
+    async def put(self, record: BrickRecord) -> BrickRecord:
+        """Make a record durable and apply it to the brick set. Raises Overloaded on a concurrent change."""
+        try:
+            await self.metadata.perform(put(record))
+        except NamespaceRefusal as refusal:
+            if refusal.number == errno.ESTALE:
+                raise Overloaded(f"another node has changed the record of brick {record.id}: try again") from refusal
+            raise
+        await self.metadata.barrier()
+        known = next(found for found in self.metadata.state.bricks() if found.id == record.id)
+        if known.id in self.bricks.records():
+            self.bricks.update(known)
+        return known
+
+    async def take_in(self, record: BrickRecord) -> None:
+        """Open the brick now in the directory, and put it into service under this record."""
+        brick = await trio.to_thread.run_sync(self.open_brick, record.id)
+        try:
+            known = await self.put(replace(record, uuid=brick.uuid))
+        except BaseException:
+            brick.close()
+            raise
+        if known.id in self.bricks.records():
+            self.bricks.detach(known.id)
+        self.bricks.attach(brick, known, lambda: self.open_brick(known.id))
+        await self.bricks.measure()
+
+    async def forget(self, number: BrickId) -> None:
+        """Detach a removed brick and unlist it from the data directory. Safe to repeat after a crash."""
+        if number in self.bricks.records():
+            self.bricks.detach(number)
+        if any(place.id == number for place in self.places.identity.bricks):
+            await trio.to_thread.run_sync(self.places.drop_place, number)
+
+    async def is_at(self, number: BrickId, folder: Path) -> bool:
+        """Return whether a brick's path resolves to this directory; False if its disk hangs."""
+        place = self.places.path(number)
+        with trio.move_on_after(_ANSWER_S_MAX):
+            return await trio.to_thread.run_sync(lambda: place.resolve() == folder.resolve(), abandon_on_cancel=True)
+        return False
+
+    # ---- brick contents ----
+
+    async def held(self, number: BrickId) -> Held:
+        """Count the shards and bytes that the segment records place on a brick."""
+        shards = size = 0
+        leisure = Leisure()
+        for seen, segment in enumerate(self.metadata.state.segments(b"S"), 1):
+            here = segment.bricks.count(number)
+            shards += here
+            size += here * shard_bytes(segment)
+            if seen % _CHUNK == 0:
+                await leisure.rest()
+        return Held(shards, size)
+
+    async def writes_ended(self, seconds: float) -> bool:
+        """Wait until the writes now in flight are committed or abandoned; return False on timeout."""
+        begun = set(self.segments.in_flight)
+        for _ in range(round(seconds / _POLL_S)):
+            if not begun & self.segments.in_flight:
+                break
+            await trio.sleep(_POLL_S)
+        return not begun & self.segments.in_flight
+
+    # ---- display ----
+
+    def shown_path(self, number: BrickId) -> str:
+        """Return a local brick's directory or a remote brick's node; empty if it is no longer listed."""
+        record = self.metadata.state.find_brick(number)
+        if record is not None and record.node != self.places.identity.node:
+            node = self.metadata.state.find_node(record.node)
+            return f"node {record.node if node is None else node.name}"
+        try:
+            return shown_name(os.fsencode(self.places.path(number)))
+        except BadConfig:
+            return ""
+
+    def standing(self, number: BrickId) -> StandingName:
+        """Return a brick's admin state."""
+        record = self.metadata.state.find_brick(number)
+        return "removed" if record is None else _STANDINGS[record.standing]
+
+    def weight(self, number: BrickId) -> float:
+        """Return a brick's placement weight."""
+        record = self.metadata.state.find_brick(number)
+        return 0.0 if record is None else record.weight
+
+    def state(self, number: BrickId) -> ConditionName:
+        """Return a brick's current condition."""
+        return _CONDITIONS[self.bricks.condition(number).condition]
+
+    def evidence(self, number: BrickId) -> str:
+        """Return why a brick is not online or not active."""
+        condition = self.bricks.condition(number)
+        record = self.metadata.state.find_brick(number)
+        note = "" if record is None or record.standing is Standing.ACTIVE else record.note
+        return "; ".join(filter(None, (condition.evidence, note)))
+
+
+def working(bricks: Bricks, number: BrickId) -> bool:
+    """Return whether a brick is online and neither suspected nor ejected."""
+    return bricks.find(number) is not None and not bricks.doubtful(number)

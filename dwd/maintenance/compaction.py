@@ -1,0 +1,146 @@
+"""Compaction: copying live data into new segments so that dead segments can be freed.
+
+This module also executes the plans for conversions, upgrades and mixed segments (see `dwd.maintenance.core.conversion_plan`).
+"""
+
+from collections.abc import Generator
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+from dwd.codec.buffer_pool import Buffer
+from dwd.maintenance.core.compaction_plan import RepackPlan, planning_compaction, planning_inline, runs_of
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import BrickFault, NoSpace, SegmentLost
+from dwd.model.ids import SegmentId
+from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.runtime.io_priority import Courtesy
+from dwd.runtime.time_slicing import Leisure
+from dwd.segments.segments import Segments, new_buffer
+from dwd.statemachine.namespace.queries import Move
+from dwd.statemachine.schema.commands import Relocate
+
+_PERIOD_S = 1.0
+_INLINE_PLANS_MAX = 8  # plans per round; together somewhat more than the high-water mark
+_INLINE_AGE_S = 30.0  # inline data is packed after this long even if there is little of it
+
+_Plan = TypeVar("_Plan")
+
+
+async def _at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
+    """Run a planner to completion, yielding to other tasks because it may scan many extents."""
+    leisure = Leisure()
+    while True:
+        try:
+            next(planning)
+        except StopIteration as end:
+            plan: _Plan = end.value
+            return plan
+        await leisure.rest()
+
+
+class Repacker:
+    """The compaction task. It writes one segment at a time to limit its share of brick I/O."""
+
+    def __init__(self, metadata: Metadata, segments: Segments) -> None:
+        self._metadata = metadata
+        self._segments = segments
+        self._courtesy = Courtesy(metadata.haste)
+        self._position = SegmentId(0)
+        self._inline_since = float("-inf")
+        self.segments_written = 0
+        self.bytes_moved = 0
+
+    async def run(self) -> None:
+        """Pack inline data and compact segments periodically until cancelled."""
+        while True:
+            await next_beat(_PERIOD_S)
+            try:
+                await self._inline()
+                if not self._courtesy.gives_way(_PERIOD_S):
+                    await self._compact()
+            except (NoSpace, BrickFault):
+                # Nothing was changed, and the next plan finds the same work again.
+                continue
+
+    async def _inline(self) -> None:
+        waiting = self._metadata.state.volume.inline_bytes
+        now = trio.current_time()
+        if not waiting:
+            self._inline_since = now
+        if waiting <= INLINE_VOLUME_BYTES_HIGH and now - self._inline_since < _INLINE_AGE_S:
+            return
+        self._inline_since = now
+        for _ in range(_INLINE_PLANS_MAX):
+            plan = await _at_leisure(planning_inline(self._metadata.state, self._segments.protection))
+            if not plan.moves:
+                return
+            await self.perform(plan)
+            waiting -= plan.bytes
+            if waiting <= 0:
+                return  # stop here, or newly arriving data would produce a series of tiny segments
+
+    async def _compact(self) -> None:
+        planning = planning_compaction(self._metadata.state, self._position, self._segments.protection)
+        plan, following = await _at_leisure(planning)
+        if not (plan.moves or following):
+            self._courtesy.caught_up()
+        moved = 0
+        with suppress(NoSpace):  # too few bricks may have space to keep this data's redundancy
+            moved = await self.perform(plan) if plan.moves else 0
+        # Skip past data that cannot be moved so that it does not block the rest; the next cycle retries it.
+        self._position = following if moved else max((m.extent.segment for m in plan.moves), default=following)
+
+    async def perform(self, plan: RepackPlan) -> int:
+        """Copy a plan's data into a new segment, repoint the extents, and return how many moved.
+
+        Extents that changed concurrently stay where they are. So do unreadable ones, which scrub and fsck report.
+
+        Raises:
+            NoSpace, BrickFault: nothing was changed.
+        """
+        buffer = new_buffer(plan.bytes)
+        position = 0
+        relocations = []
+        for run in runs_of(plan.moves):
+            for move, raw in await self._readable(run):
+                buffer[position : position + move.extent.length] = raw
+                relocations.append(move.relocation(position))
+                position += move.extent.length
+        if not relocations:
+            return 0
+        margin = self._margin(plan)
+        segment = await self._segments.write(self._metadata.new_segment_id(), buffer, position, plan.protection, margin)
+        named = partial(self._segments.in_flight.discard, segment.id)
+        done = await self._metadata.perform(Relocate(segment, tuple(relocations)), named)
+        self.segments_written += 1
+        self.bytes_moved += position
+        return done.value
+
+    def _margin(self, plan: RepackPlan) -> int:
+        """Return the redundancy to preserve: the best among the source segments, capped at the plan's parity."""
+        numbers = {move.extent.segment for move in plan.moves if not move.extent.inline}
+        here = self._segments.bricks
+        sources = filter(None, map(self._metadata.state.find_segment, numbers))
+        margins = (sum(brick in here for brick in source.bricks) - source.protection.k for source in sources)
+        return min(plan.protection.m, max([0, *margins]))
+
+    async def _readable(self, run: list[Move]) -> list[tuple[Move, Buffer]]:
+        """Return the readable moves of a run with their data. Damage in or between them blocks no others."""
+        first, last = run[0].extent, run[-1].extent
+        if first.inline:
+            return [(run[0], first.data)]
+        try:
+            raw = memoryview(await self._read(first.segment, first.at, last.at + last.length - first.at))
+        except SegmentLost:
+            return [] if len(run) == 1 else [found for move in run for found in await self._readable([move])]
+        return [(move, raw[move.extent.at - first.at :][: move.extent.length]) for move in run]
+
+    async def _read(self, number: SegmentId, at: int, length: int) -> Buffer:
+        segment = self._metadata.state.find_segment(number)
+        if segment is None:
+            return bytes(length)  # freed since planning, so the relocations have no effect
+        return await self._segments.read(segment, at, length)

@@ -1,0 +1,174 @@
+"""Conversion of moved inodes to the protection of their new directory.
+
+This works through table j (see `dwd.statemachine.namespace.pending_conversions`). A directory gets its own conversion. Files are rewritten
+here, many per segment, without waiting for conversions. A row is deleted when its work is done, unless the inode has
+moved again since the row was read.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.maintenance.compaction import Repacker
+from dwd.maintenance.core.compaction_plan import RepackPlan
+from dwd.maintenance.core.conversion_plan import conversion_steps
+from dwd.maintenance.throttle import Pacer
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.inode import Inode
+from dwd.model.limits import CONVERSIONS_MAX
+from dwd.model.protection import Protection
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.statemachine.namespace import pending_conversions
+from dwd.statemachine.namespace.policies import has_own, is_weaker, ruling
+from dwd.statemachine.schema.commands import DropConversion, PutConversion, SetProtection
+from dwd.statemachine.schema.records import ArrivalRecord, ConversionState
+
+ARRIVALS_AT_ONCE: Final = 256
+_CONVERSIONS_MOST: Final = CONVERSIONS_MAX // 2  # the rest are reserved for the operator
+_LOOK_S: Final = 1.0
+_RETRY_S: Final = 10.0
+
+
+def unreadable(pieces: int) -> str:
+    """Return the message for data that cannot be converted because it is unreadable."""
+    return (
+        f"{pieces} file extents cannot be read: bring the missing bricks back, or delete the files that `dwd fsck` "
+        "lists"
+    )
+
+
+@attrs.define(eq=False)
+class Arriving:
+    """The task that converts moved files and directories."""
+
+    _metadata: Metadata
+    _repacker: Repacker
+    _pacer: Pacer
+    _default: Protection  # the volume's default
+    _settle: Callable[[], Awaitable[None]]  # waits until in-flight writes are committed
+    _begun: Callable[[], None]  # called when a conversion has been started
+    problem: str = attrs.field(default="", init=False)  # why some rows are still pending
+
+    async def run(self) -> None:
+        """Process the table periodically until cancelled."""
+        while True:
+            await next_beat(_RETRY_S if self.problem else _LOOK_S)
+            await self.take_in()
+
+    async def take_in(self) -> None:
+        """Process the whole table once."""
+        first, problem = InodeNumber(0), ""
+        while rows := pending_conversions.waiting(self._metadata.state, first, ARRIVALS_AT_ONCE):
+            problem = await self._take(rows) or problem
+            first = InodeNumber(rows[-1].number + 1)
+        self.problem = problem
+
+    async def _take(self, rows: Sequence[ArrivalRecord]) -> str:
+        """Process a batch of rows and return why some remain pending, if they do."""
+        files: dict[InodeNumber, ArrivalRecord] = {}
+        undone: set[InodeNumber] = set()
+        for row in rows:
+            inode = self._named(row.number)
+            if inode is None:
+                continue
+            if not await (self._convert(inode) if inode.is_directory else self._strengthen(inode, row)):
+                undone.add(row.number)
+            elif inode.is_regular and (row.others or not self._is_converted_anyway(row.parent)):
+                files[row.number] = row
+        await self._settle()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._strengthen_meanwhile)
+            problem = await self._rewrite(files, undone)
+            nursery.cancel_scope.cancel()
+        for row in rows:
+            if row.number not in undone and row.number not in self._metadata.state.converting:
+                self._metadata.submit(DropConversion(row.number, row.changed), lambda _: None)
+        self._metadata.pump()
+        if self._metadata.is_behind:
+            await self._metadata.catch_up()
+        await trio.lowlevel.checkpoint()
+        return problem
+
+    def _named(self, number: InodeNumber) -> Inode | None:
+        inode = self._metadata.state.find_inode(number)
+        return inode if inode is not None and inode.links else None
+
+    def _is_converted_anyway(self, number: InodeNumber) -> bool:
+        """Return whether a conversion has yet to reach a directory, so that its protection is out of date."""
+        directory = self._named(number)
+        return directory is not None and directory.protection != ruling(self._metadata.state, number)
+
+    async def _convert(self, directory: Inode) -> bool:
+        """Apply the inherited policy to a directory and start a conversion; return False to retry later."""
+        state, number = self._metadata.state, directory.number
+        if has_own(state, directory):
+            return True
+        if len(state.converting) >= _CONVERSIONS_MOST:
+            return False
+        above, known = ruling(state, number), state.conversion(number)
+        goes, seen = (ConversionState.RUNNING, LogIndex(0)) if known is None else (known.state, known.changed)
+        try:
+            await self._metadata.perform(SetProtection(number, above))
+            await self._metadata.perform(PutConversion(number, above, above, goes, seen))
+        except NamespaceRefusal:
+            return False
+        self._begun()
+        now = self._named(number)
+        return now is None or now.protection == ruling(state, number)
+
+    async def _strengthen(self, file: Inode, row: ArrivalRecord) -> bool:
+        """Give a file the strongest protection that any of its links requires; False if it changed meanwhile."""
+        best = file.protection
+        for other in row.others:
+            best = other if is_weaker(best, other, self._default) else best
+        if best == file.protection or has_own(self._metadata.state, file):
+            return True
+        try:
+            done = await self._metadata.perform(SetProtection(file.number, best, file.changed))
+        except NamespaceRefusal:
+            return False
+        return done.inodes[0].protection == best
+
+    async def _strengthen_meanwhile(self) -> None:
+        """Keep upgrading hard-linked files during a rewrite, so that none stays weakly protected for hours."""
+        while True:
+            await next_beat(_LOOK_S)
+            first = InodeNumber(0)
+            while rows := pending_conversions.waiting(self._metadata.state, first, ARRIVALS_AT_ONCE):
+                for row in rows:
+                    if row.others and (file := self._named(row.number)) is not None:
+                        await self._strengthen(file, row)
+                first = InodeNumber(rows[-1].number + 1)
+                await trio.lowlevel.checkpoint()
+
+    async def _rewrite(self, files: Mapping[InodeNumber, ArrivalRecord], undone: set[InodeNumber]) -> str:
+        """Rewrite the files' data and add unfinished files to `undone`. Return the blocking problem, if any."""
+        unread = 0
+        for step in conversion_steps(self._metadata.state, list(files), self._default):
+            moves = step.plan.moves
+            if any(
+                pending_conversions.find(self._metadata.state, number) != files[number]
+                for number in {m.number for m in moves}
+            ):
+                undone.update(move.number for move in moves)  # a file moved again, so the plan may weaken it
+                continue
+            try:
+                moved = await self._perform(step.plan) if moves else 0
+            except (NoSpace, BrickFault) as failure:
+                undone.update(files)
+                return str(failure)
+            if moved < len(moves):
+                undone.update(move.number for move in moves)
+                unread += sum(self._metadata.state.find_extent(m.number, m.offset) == m.extent for m in moves)
+            await trio.lowlevel.checkpoint()
+        return unreadable(unread) if unread else ""
+
+    async def _perform(self, plan: RepackPlan) -> int:
+        await self._pacer.spend(2 * plan.bytes, plan.protection.width)
+        moved = await self._repacker.perform(plan)
+        self._pacer.excuse(2 * plan.bytes)
+        return moved

@@ -1,0 +1,1 @@
+"""Pure planners for compaction and conversion, and the metadata check."""

@@ -1,0 +1,353 @@
+"""Garbage collection of dead segments, and sweeping of unreferenced shards.
+
+An offline or failing brick does not block collection: the segment's record is dropped, and its shard there is
+unreferenced when the brick returns. A shard is unreferenced if no record places it on its brick and its segment is
+neither being written nor moved. The change that made it unreferenced is durable before it is removed. A shard whose
+segment has no record at all is only quarantined. Dead segments that another region has yet to fetch are retained while
+their total size is below the free space.
+
+In a cluster, no node knows what the others have in flight, so the work is divided:
+
+- The leader collects dead segments and sweeps shards of segments that have a record, because only the leader moves
+  shards and an earlier leader's decisions are void (see `dwd.consensus.leader_term`). A former leader may still be
+  working, so such shards are checked twice, and this node confirms its leadership before each removal.
+- Shards of a segment without a record are swept by the node that opened the segment's epoch. The leader also sweeps
+  them if that node was removed or has opened a newer epoch, since the segment can then never be committed.
+- Shards that were on an offline brick when the leader dropped their segment are removed later by that leader, because
+  the node that opened their epoch may not have seen the brick go offline.
+
+A brick is swept when it comes online, when this node becomes the leader, and periodically. It is also swept some time
+after a failed operation, which may have taken effect anyway, and after a failure to remove uncommitted shards.
+"""
+
+import logging
+from collections.abc import Iterable
+from contextlib import aclosing, suppress
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.bricks.inventory import shards_on
+from dwd.consensus.role import ALONE, Part
+from dwd.files.space import SpaceKeeper
+from dwd.maintenance.segment_locks import Claims
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import BrickFault, Overloaded, Unreachable
+from dwd.model.ids import BrickId, SegmentId, ShardIndex, segment_epoch
+from dwd.model.segment import Segment
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.runtime.time_slicing import Leisure
+from dwd.segments.segments import Segments
+from dwd.statemachine.cluster.epochs import epoch_opener, is_over
+from dwd.statemachine.geo.pinned_segments import AwaitedSegments
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.commands import ForgetSegments
+
+_log = logging.getLogger("dwd.maintenance")
+_BATCH: Final = 64  # segments dropped per command
+_PERIOD_S: Final = 0.25  # interval while segments are being deleted
+_IDLE_S: Final = 1.0  # interval when idle
+_KEPT_REST_S: Final = 0.0002  # pause per segment retained for a region: 20 times the cost of checking it
+_SWEEP_S: Final = 3600.0  # maximum interval between sweeps of a brick
+_LOOK_S: Final = 1.0  # poll interval for bricks that came online
+_GRACE_S: Final = 60.0  # delay before the second check, a safeguard in addition to the other rules
+_STRAYS_MAX: Final = 100_000  # remembered for a second check or a brick's return; the rest wait for the next sweep
+_LEFT_S: Final = 10.0  # interval between attempts to remove leftover shards
+_CHECKED_AT_ONCE: Final = 64  # rows checked between yields
+
+
+@attrs.frozen(order=True)
+class ShardFile:
+    """A shard on a specific brick."""
+
+    brick: BrickId
+    segment: SegmentId
+    index: ShardIndex
+
+
+@attrs.frozen
+class _Swept:
+    """The conditions at a brick's last sweep."""
+
+    at: float
+    appearances: int
+    leavings: int
+    leading: bool  # this node has been the leader since then
+
+
+@attrs.frozen
+class _Doubtful:
+    """Shards found by a sweep that another task or node may still be working on."""
+
+    due: float  # time of the second check
+    strays: list[ShardFile]
+
+
+@attrs.define
+class _Kept:
+    """The dead segments that one pass retained for other regions, and those it had to drop."""
+
+    segments: int = 0
+    bytes: int = 0
+    given_up: int = 0
+
+
+@attrs.frozen
+class GarbageStatus:
+    """Garbage collection totals since startup."""
+
+    segments_removed: int
+    strays_removed: int
+    shards_left: int  # of dropped segments, on offline or failed bricks; later sweeps remove them
+
+
+class GarbageCollector:
+    """Two tasks: one collects the segments in the garbage table, the other sweeps bricks by listing them."""
+
+    def __init__(
+        self, metadata: Metadata, segments: Segments, space: SpaceKeeper, claims: Claims, part: Part = ALONE
+    ) -> None:
+        self._part = part
+        self._metadata = metadata
+        self._segments = segments
+        self._space = space
+        self._claims = claims
+        self._awaited = AwaitedSegments(metadata.state)
+        self._swept: dict[BrickId, _Swept] = {}
+        self._doubtful: dict[BrickId, _Doubtful] = {}
+        self._left: set[ShardFile] = set()  # shards of segments that this node dropped as the leader
+        self._left_due = 0.0
+        self.segments_removed = 0
+        self.strays_removed = 0
+        self.shards_left = 0
+        self.swept = trio.Event()  # set once every brick online at startup has been swept
+
+    async def run(self) -> None:
+        """Collect garbage until cancelled. Runs on the leader."""
+        while True:
+            before = self.segments_removed
+            kept = await self.collect()
+            if kept:
+                await trio.sleep(kept * _KEPT_REST_S)
+            await next_beat(_IDLE_S if self.segments_removed == before else _PERIOD_S)
+
+    def status(self) -> GarbageStatus:
+        """Return the current totals."""
+        return GarbageStatus(self.segments_removed, self.strays_removed, self.shards_left)
+
+    async def collect(self) -> int:
+        """Remove all dead segments, and return how many were retained for other regions."""
+        if not self._metadata.state.has_garbage:
+            return 0
+        leisure, kept = Leisure(), _Kept()
+        while self._awaited.read_on():
+            await leisure.rest()
+        first = SegmentId(0)
+        while batch := self._batch_from(first):
+            first = SegmentId(batch[-1].id + 1)
+            if unwanted := [segment for segment in batch if not self._keeps(segment, kept)]:
+                await self._collect(unwanted)
+            else:
+                await leisure.rest()
+        if kept.given_up:
+            _log.warning(
+                "free space is low: removed %d segments that another region has not fetched; that region cannot "
+                "read this data and must not be promoted until it has caught up",
+                kept.given_up,
+            )
+        return kept.segments
+
+    def _keeps(self, segment: Segment, kept: _Kept) -> bool:
+        """Return whether to retain a segment for another region. Deleting files must still free a full volume."""
+        if not self._awaited.is_awaited(segment):
+            return False
+        # With fewer than k bricks online, space is only unavailable, as at startup before all disks are mounted.
+        is_here = sum(brick in self._segments.bricks for brick in segment.bricks) >= segment.protection.k
+        if is_here and kept.bytes + segment.length > self._space.room().available:
+            kept.given_up += 1
+            return False
+        kept.segments, kept.bytes = kept.segments + 1, kept.bytes + segment.length
+        return True
+
+    async def _collect(self, batch: list[Segment]) -> None:
+        # The command that made the segments garbage must be durable before their shards are removed.
+        await self._metadata.barrier()
+        removed = [segment.id for segment in batch if await self._remove(segment)]
+        if removed:
+            await self._metadata.perform(ForgetSegments(tuple(removed)))
+            self.segments_removed += len(removed)
+            self._space.forget()
+
+    def _batch_from(self, first: SegmentId) -> list[Segment]:
+        rows = self._metadata.state.store.range(keys.garbage(first), keys.table(b"G")[1], _BATCH)
+        return [records.SEGMENT.decode(raw) for _, raw in rows]
+
+    async def _remove(self, segment: Segment) -> bool:
+        """Remove a segment's shards, or return False if they are being moved."""
+        with self._claims.claim(segment.id) as ours:
+            if not ours:
+                return False
+            for index, brick in enumerate(segment.bricks):
+                if not await self._try_to_remove(ShardFile(brick, segment.id, ShardIndex(index))):
+                    self.shards_left += 1
+                    if len(self._left) < _STRAYS_MAX:
+                        self._left.add(ShardFile(brick, segment.id, ShardIndex(index)))
+        return True
+
+    async def _try_to_remove(self, shard: ShardFile) -> bool:
+        """Remove a shard, and return False if its brick is offline or fails."""
+        if self._segments.brick_set.find(shard.brick) is None:
+            return False
+        try:
+            await self._segments.remove_shard(shard.segment, shard.index, shard.brick)
+        except BrickFault:
+            return False
+        return True
+
+    async def run_sweeps(self) -> None:
+        """Sweep bricks until cancelled. Runs on every node."""
+        while True:
+            self._note_lead()
+            for brick in list(self._segments.bricks):
+                if brick not in self._segments.bricks:
+                    continue  # it went offline while others were being swept
+                first = self._is_new(brick)
+                if first or self._is_due(brick):
+                    self._doubt(brick, await self.sweep(brick, at_once=first))
+            self.swept.set()
+            await self._look_again()
+            if trio.current_time() >= self._left_due:
+                self._left_due = trio.current_time() + _LEFT_S
+                await self.remove_left()
+            await next_beat(_LOOK_S)
+
+    def _note_lead(self) -> None:
+        """Invalidate earlier sweeps while another node is the leader, because it may move shards."""
+        if not self._part.leads():
+            self._left.clear()
+            self._swept = {brick: attrs.evolve(swept, leading=False) for brick, swept in self._swept.items()}
+
+    def _is_new(self, brick: BrickId) -> bool:
+        """Return whether the brick has come online since its last sweep."""
+        known = self._swept.get(brick)
+        return known is None or known.appearances != self._segments.brick_set.appearances(brick)
+
+    def _is_due(self, brick: BrickId) -> bool:
+        known = self._swept[brick]
+        age = trio.current_time() - known.at
+        littered = known.leavings != self._segments.leavings(brick)
+        return age >= _SWEEP_S or (self._part.leads() and not known.leading) or (littered and age >= _GRACE_S)
+
+    def _doubt(self, brick: BrickId, strays: list[ShardFile]) -> None:
+        self._doubtful.pop(brick, None)
+        if strays:
+            self._doubtful[brick] = _Doubtful(trio.current_time() + _GRACE_S, strays)
+
+    async def _look_again(self) -> None:
+        due = [brick for brick, found in self._doubtful.items() if found.due <= trio.current_time()]
+        for brick in due:
+            strays = self._doubtful.pop(brick).strays
+            if brick in self._segments.bricks:  # otherwise it is swept when it returns
+                self._doubt(brick, await self.remove_strays(strays))
+
+    async def remove_left(self) -> None:
+        """Remove the leftover shards of dropped segments from bricks that are online again."""
+        present = self._segments.brick_set.records()
+        self._left = {shard for shard in self._left if shard.brick in present}
+        for shard in sorted(self._left):
+            if self._record_of(shard) is None and await self._try_to_remove(shard):
+                self._left.discard(shard)
+
+    async def sweep(self, brick: BrickId, *, at_once: bool) -> list[ShardFile]:
+        """Sweep a brick, and return the shards to pass to `remove_strays` after the grace period.
+
+        With `at_once`, this node has no write in progress on the brick, so shards that no other node can be working on
+        are removed immediately. A former leader may still be writing there.
+        """
+        appearances, leavings = self._segments.brick_set.appearances(brick), self._segments.leavings(brick)
+        self._swept[brick] = _Swept(trio.current_time(), appearances, leavings, leading=self._part.leads())
+        found: list[ShardFile] = []
+        with suppress(BrickFault, KeyError):  # it went offline, and is swept when it returns
+            if self._part.leads():  # the leader's healer must learn of restored shards
+                await self._segments.aside.take_back(brick, self._metadata.state.find_segment)
+            async with aclosing(shards_on(self._segments.bricks[brick])) as pieces:
+                async for piece in pieces:
+                    strays = await self._strays_of(brick, piece)
+                    if at_once:
+                        certain = [one for one in strays if self._is_certain(one)]
+                        strays = [one for one in strays if not self._is_certain(one)]
+                        strays += await self.remove_strays(certain)
+                    if len(found) < _STRAYS_MAX:
+                        found += strays
+        return found
+
+    async def _strays_of(self, brick: BrickId, piece: list[tuple[SegmentId, ShardIndex]]) -> list[ShardFile]:
+        strays: list[ShardFile] = []
+        leisure = Leisure()
+        for start in range(0, len(piece), _CHECKED_AT_ONCE):
+            shards = (ShardFile(brick, *shard) for shard in piece[start : start + _CHECKED_AT_ONCE])
+            strays += filter(self._is_unnamed, shards)
+            await leisure.rest()
+        return strays
+
+    def is_stray(self, shard: ShardFile) -> bool:
+        """Return whether a shard is unreferenced and its segment is neither being written nor moved."""
+        in_hand = shard.segment in self._segments.in_flight or shard.segment in self._claims
+        return not in_hand and self._is_unnamed(shard)
+
+    def _is_unnamed(self, shard: ShardFile) -> bool:
+        """Return whether no record places a shard on its brick, and this node is responsible for it."""
+        segment = self._record_of(shard)
+        if segment is None:
+            return self._is_ours(shard)
+        named = shard.index < len(segment.bricks) and segment.bricks[shard.index] == shard.brick
+        return not named and self._part.leads()
+
+    def _is_certain(self, stray: ShardFile) -> bool:
+        """Return whether no other node can be working on the shard."""
+        return self._part.is_alone() or self._record_of(stray) is None
+
+    def _record_of(self, shard: ShardFile) -> Segment | None:
+        get = self._metadata.state.store.get
+        raw = get(keys.segment(shard.segment)) or get(keys.garbage(shard.segment))
+        return None if raw is None else records.SEGMENT.decode(raw)
+
+    def _is_ours(self, shard: ShardFile) -> bool:
+        """Return whether this node is responsible for a shard whose segment has no record."""
+        if self._part.is_alone():
+            return True
+        state = self._metadata.state
+        epoch = segment_epoch(shard.segment)
+        opener = epoch_opener(state, epoch)
+        if opener == self._part.node:
+            return True
+        return self._part.leads() and (state.find_node(opener) is None or is_over(state, epoch))
+
+    async def remove_strays(self, shards: Iterable[ShardFile]) -> list[ShardFile]:
+        """Remove the shards that are still unreferenced. Return those to retry because they are busy or failed."""
+        doubtful = list(shards)
+        if doubtful and not self._part.is_alone():
+            try:
+                await self._metadata.refresh()  # a stale state may miss new references
+            except (Unreachable, Overloaded):
+                return doubtful
+        return [shard for shard in doubtful if self._is_unnamed(shard) and not await self._remove_stray(shard)]
+
+    async def _remove_stray(self, shard: ShardFile) -> bool:
+        """Remove or quarantine a shard; return False if it is busy, its brick fails or there is no leader."""
+        try:
+            if not self._is_certain(shard):
+                await self._metadata.refresh()  # the leader may have changed during earlier removals
+            if not self.is_stray(shard):
+                return False
+            with self._claims.claim(shard.segment):
+                await self._metadata.barrier()  # the command that moved the shard must be durable
+                if self._record_of(shard) is not None:
+                    await self._segments.remove_shard(shard.segment, shard.index, shard.brick)
+                elif not await self._segments.aside.put(shard.segment, shard.index, shard.brick):
+                    return False
+        except (BrickFault, Unreachable, Overloaded):
+            return False
+        self.strays_removed += 1
+        return True

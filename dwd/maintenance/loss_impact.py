@@ -1,0 +1,184 @@
+"""Impact on files of losing or draining bricks, with exact totals and example paths.
+
+The analysis runs on a state that does not change meanwhile. Memory use is bounded by the number of example paths
+requested.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final, TypeAlias, TypeVar
+
+import attrs
+
+from dwd.metadata.read_views import BEAT_EVERY, Beat
+from dwd.model.escaping import shown_name
+from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, ShardIndex
+from dwd.model.segment import Segment
+from dwd.placement.loss_analysis import Fate, fate_at, margin, missing_shards
+from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.placement.target_selection import Takers
+from dwd.placement.usage import shard_bytes
+from dwd.statemachine.namespace.locate import exposures, paths
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.reports_bricks import ExposureRow
+
+T = TypeVar("T")
+EXAMPLES: Final = 10  # default number of example paths per outcome
+_FATES: Final = tuple(Fate)  # the worst first
+_SOUND: Final = len(_FATES)
+
+
+BadShards: TypeAlias = Callable[[Segment], Collection[ShardIndex]]  # damaged or missing, on online bricks
+
+
+@attrs.frozen
+class Judged:
+    """The outcome for one segment."""
+
+    fate: Fate
+    missing: Collection[ShardIndex]
+
+
+Judge: TypeAlias = Callable[[Segment], Judged | None]  # None: unaffected
+
+
+@attrs.frozen
+class Held:
+    """The shards and bytes that the segment records place on a brick."""
+
+    shards: int = 0
+    bytes: int = 0
+
+
+@attrs.frozen
+class Exposed:
+    """The result of an impact analysis."""
+
+    rows: tuple[ExposureRow, ...]  # one per outcome that occurs
+    files: int  # files with data in the whole volume
+    bytes: int
+    rebuild_bytes: int  # shard bytes to rebuild to restore all readable segments to full width
+    touched_bytes: int  # bytes read and written by that rebuild
+    homeless: int  # shards to rebuild that have no target brick
+
+    def segments(self, fate: Fate) -> int:
+        """Return the number of segments with this outcome."""
+        return next((row.segments for row in self.rows if row.fate == fate.value), 0)
+
+
+def judge_loss(gone: Collection[BrickId], bad: BadShards) -> Judge:
+    """Return a classifier of segments for the loss of these bricks and bad shards."""
+
+    def judge(segment: Segment) -> Judged | None:
+        missing = missing_shards(segment, gone, bad(segment))
+        return Judged(fate_at(margin(segment, missing)), missing) if missing else None
+
+    return judge
+
+
+def judge_loss_of(brick: BrickId, gone: Collection[BrickId], bad: BadShards) -> Judge:
+    """Return a classifier like `judge_loss`, limited to the segments with a shard on one brick."""
+    judge = judge_loss({*gone, brick}, bad)
+    return lambda segment: judge(segment) if brick in segment.bricks else None
+
+
+def judge_silence(_: Segment) -> Judged:
+    """Classify every segment as unreadable, as it is when the metadata is unavailable."""
+    return Judged(Fate.UNREADABLE, ())
+
+
+def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> Judge:
+    """Return a classifier that marks as degraded the segments that the remaining bricks cannot hold."""
+    chooser = Chooser(attrs.evolve(one, weight=0.0) if one.brick == leaving else one for one in candidates)
+
+    def judge(segment: Segment) -> Judged | None:
+        if leaving not in segment.bricks or chooser.holds(segment.protection):
+            return None
+        return Judged(Fate.DEGRADED, (ShardIndex(segment.bricks.index(leaving)),))
+
+    return judge
+
+
+def expose(
+    state: State, judge: Judge, limit: int, beat: Beat, takers: Takers | None = None, inline: Fate | None = None
+) -> Exposed:
+    """Compute the impact on the whole volume.
+
+    A file counts once, under its worst outcome; each of its bytes counts under its own outcome. `takers` gives the
+    bricks that could receive rebuilt shards. `inline` is the outcome for data stored inline in the metadata.
+    """
+    files, sizes, segments = Counter[int](), Counter[int](), Counter[int]()
+    first: dict[int, list[InodeNumber]] = {code: [] for code in range(_SOUND)}
+    of_inline = _SOUND if inline is None else _FATES.index(inline)
+    for exposure in _beaten(exposures(state, lambda segment: _code(judge(segment)), of_inline), beat):
+        worst = min(exposure.bytes)
+        files[worst] += 1
+        sizes.update(exposure.bytes)
+        if worst < _SOUND and len(first[worst]) < limit:
+            first[worst].append(exposure.number)
+    rebuild = touched = homeless = 0
+    takers = takers or Takers(())
+    for segment in _beaten(state.segments(b"S"), beat):
+        judged = judge(segment)
+        segments[_code(judged)] += 1
+        if judged is not None and judged.fate is not Fate.UNREADABLE:
+            rebuild += len(judged.missing) * shard_bytes(segment)
+            touched += (len(judged.missing) + segment.protection.k) * shard_bytes(segment)
+            homeless += _homeless(segment, judged.missing, takers)
+    names = paths(state, [number for numbers in first.values() for number in numbers])
+    rows = tuple(
+        ExposureRow(
+            fate=fate.value,
+            files=files[code],
+            bytes=sizes[code],
+            segments=segments[code],
+            some=tuple(_shown(names.get(number), number) for number in first[code]),
+        )
+        for code, fate in enumerate(_FATES)
+        if segments[code] or sizes[code]
+    )
+    return Exposed(rows, files.total(), sizes.total(), rebuild, touched, homeless)
+
+
+def _homeless(segment: Segment, missing: Collection[ShardIndex], takers: Takers) -> int:
+    """Count a segment's missing shards that have no target brick. A damaged shard is rebuilt in place."""
+    has = {brick for i, brick in enumerate(segment.bricks) if i not in missing or takers.takes(brick)}
+    lost = [i for i in missing if not takers.takes(segment.bricks[i])]
+    for placed in range(len(lost)):
+        taker = takers.take(segment, has)
+        if taker is None:
+            return len(lost) - placed
+        has.add(taker)
+    return 0
+
+
+def bytes_without_room(state: State, leaving: BrickId, takers: Takers, beat: Beat) -> int:
+    """Return the size of the shards on a brick that no other brick could take."""
+    held = (segment for segment in _beaten(state.segments(b"S"), beat) if leaving in segment.bricks)
+    return sum(shard_bytes(one) for one in held if takers.take(one, set(one.bricks) - {leaving}) is None)
+
+
+def held_on(state: State, beat: Beat) -> dict[BrickId, Held]:
+    """Return the shards and bytes that the segment records place on each brick."""
+    shards, sizes = Counter[BrickId](), Counter[BrickId]()
+    for segment in _beaten(state.segments(b"S"), beat):
+        size = shard_bytes(segment)
+        for brick in segment.bricks:
+            shards[brick] += 1
+            sizes[brick] += size
+    return {brick: Held(shards[brick], sizes[brick]) for brick in shards if brick != NO_BRICK}
+
+
+def _beaten(items: Iterable[T], beat: Beat) -> Iterator[T]:
+    for done, item in enumerate(items):
+        if done % BEAT_EVERY == 0:
+            beat(done)
+        yield item
+
+
+def _code(judged: Judged | None) -> int:
+    return _SOUND if judged is None else _FATES.index(judged.fate)
+
+
+def _shown(path: bytes | None, number: InodeNumber) -> str:
+    return f"(deleted but still open: inode {number})" if path is None else shown_name(path)

@@ -1,0 +1,241 @@
+"""Admin commands for protection policies: show and set them, and pause, resume or revert conversions.
+
+A mode is accepted if the in-service bricks can hold it at full width. While some of them are offline, writes get the
+strongest mode that fits. A dry run changes nothing.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+import attrs
+from msgspec.structs import replace
+
+from dwd.maintenance.brick_registry import BrickRegister
+from dwd.maintenance.conversion import ConversionStatus, Converter
+from dwd.maintenance.core.conversion_plan import Estimate, estimate, reaches
+from dwd.maintenance.eta import Rate
+from dwd.maintenance.placement_reports import volume_path
+from dwd.metadata.read_views import Beat, ShowProgress, Snapshots
+from dwd.model.errors import NamespaceRefusal, NothingToDo, Refusal
+from dwd.model.escaping import shown_name
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.protection import Protection, check_fits, parse_protection
+from dwd.model.topology import Level
+from dwd.model.units import NS_PER_S
+from dwd.placement.capacity import capacity
+from dwd.placement.rendezvous import Chooser
+from dwd.runtime.shield import finishing
+from dwd.statemachine.namespace.locate import paths, resolve
+from dwd.statemachine.namespace.policies import effective
+from dwd.statemachine.schema.records import ConversionState
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.reports import ConversionProgress
+from dwd.wire.admin.reports_protection import ConversionEstimate, ProtectReport
+
+INHERIT: Final = "default"
+_INHERIT_WORDS: Final = frozenset({INHERIT, "inherit"})
+
+
+@attrs.frozen
+class _Place:
+    """A resolved path, and the protection it would inherit without its own policy."""
+
+    path: str
+    inode: Inode
+    inherited: Protection | None
+
+
+@attrs.define(eq=False)
+class Protecting:
+    """The admin operations on protection policies."""
+
+    register: BrickRegister
+    converter: Converter
+    snapshots: Snapshots
+    default: Protection  # the volume's default
+    rate: Callable[[], Rate]
+    _paths: dict[InodeNumber, bytes] = attrs.field(factory=dict, init=False)  # cached paths of conversions
+
+    # ---- admin commands ----
+
+    async def show(self, path: str) -> ProtectReport:
+        """Report the protection of a path. Raises NamespaceRefusal."""
+        return self._report(self._find(path), dry_run=False)
+
+    async def set(self, path: str, mode: str) -> ProtectReport:
+        """Set a policy and start converting what it covers.
+
+        Raises:
+            NamespaceRefusal: the path does not exist, or has no data to protect.
+            BadConfig: the mode is unknown, or there are too few bricks for it.
+        """
+        place, wanted = self._find(path), self._parse(mode)
+        async with finishing():
+            await self.converter.start(place.inode.number, wanted, inherited=place.inherited)
+        return self._report(self._find(path), dry_run=False)
+
+    async def estimate(self, path: str, mode: str, show: ShowProgress) -> ProtectReport:
+        """Estimate the cost of setting a policy. Raises the same errors as `set`."""
+        place, wanted = self._find(path), self._parse(mode)
+        target = wanted or place.inherited or self.default
+        number = place.inode.number
+        found = await self.snapshots.ask(lambda state, beat: _estimate(state, number, target, self.default, beat), show)
+        counted = ConversionEstimate(
+            files=found.files,
+            directories=found.directories,
+            bytes=found.bytes,
+            to_rewrite=found.to_rewrite,
+            stored_before=found.stored_before,
+            stored_after=found.stored_after,
+            seconds=self.rate().seconds(round(found.to_rewrite * (1 + target.overhead))),
+        )
+        report = self._report(place, dry_run=True)
+        return replace(
+            report,
+            protection=target.name,
+            policy=None if wanted is None else wanted.name,
+            previous=report.policy,
+            now=self.now(target).name,
+            estimate=counted,
+            warning=self._lack_of_room(found.stored_after - found.stored_before, target),
+        )
+
+    def _lack_of_room(self, growth: int, target: Protection) -> str:
+        """Return a warning if the growth does not fit. Old segments are freed as new ones are written."""
+        bricks = self.register.bricks
+        rooms = bricks.rooms()
+        takers = [rooms[one.brick] for one in bricks.writable() if one.brick in rooms]
+        room = round(capacity(takers, target).free * target.overhead)
+        if growth <= room:
+            return ""
+        return (
+            f"the conversion needs {growth} more bytes on the bricks, which have {room} free: the volume would "
+            "fill up before it finishes; add bricks, delete files, or choose another mode"
+        )
+
+    async def pause(self, path: str) -> ProtectReport:
+        """Pause a conversion. Raises NamespaceRefusal, NothingToDo."""
+        await self.converter.pause(self._converting(path))
+        return await self.show(path)
+
+    async def resume(self, path: str) -> ProtectReport:
+        """Resume a conversion. Raises NamespaceRefusal, NothingToDo."""
+        await self.converter.resume(self._converting(path))
+        return await self.show(path)
+
+    async def revert(self, path: str) -> ProtectReport:
+        """Convert a path back to its previous protection. Raises NamespaceRefusal, NothingToDo."""
+        place = self._find(path)
+        async with finishing():
+            try:
+                await self.converter.revert(place.inode.number, inherited=place.inherited)
+            except NothingToDo as nothing:
+                raise NothingToDo(f"{path}: {nothing}") from nothing
+        return await self.show(path)
+
+    # ---- status queries ----
+
+    def now(self, wanted: Protection) -> Protection:
+        """Return the protection that a write would get now, or `wanted` if nothing can be written."""
+        bricks = self.register.bricks
+        chooser = Chooser(bricks.writable())
+        return chooser.fitting(bricks.in_service.cap(wanted)) if chooser.bricks > bricks.margin_due(wanted) else wanted
+
+    def conversions(self) -> tuple[ConversionProgress, ...]:
+        """Return the progress of all unfinished conversions."""
+        found = self.converter.status()
+        self._paths = {one.number: self._paths[one.number] for one in found if one.number in self._paths}
+        return tuple(_progress(self._name(one.number), one) for one in found)
+
+    def _name(self, number: InodeNumber) -> str:
+        """Return a directory's path, or a file's inode number, since finding its path needs a full scan."""
+        inode = self._state.find_inode(number)
+        if inode is None or not inode.is_directory:
+            return f"inode {number}"
+        if not self._is_where_it_was(number):  # cached: every scrape asks, and a lookup reads all ancestors
+            self._paths[number] = paths(self._state, [number]).get(number, b"?")
+        return shown_name(self._paths[number])
+
+    def _is_where_it_was(self, number: InodeNumber) -> bool:
+        try:
+            return number in self._paths and resolve(self._state, self._paths[number]).number == number
+        except NamespaceRefusal:
+            return False
+
+    # ---- helpers ----
+
+    @property
+    def _state(self) -> State:
+        return self.register.metadata.state
+
+    def _find(self, path: str) -> _Place:
+        name = volume_path(path)
+        inode = resolve(self._state, name)
+        above = resolve(self._state, name.rstrip(b"/").rpartition(b"/")[0] or b"/")
+        if not (inode.is_directory or inode.is_regular):
+            raise Refusal(f"{path} is neither a directory nor a regular file: it has no data to protect")
+        return _Place(path, inode, None if inode.number == above.number else above.protection)
+
+    def _parse(self, mode: str) -> Protection | None:
+        """Parse and validate a mode; None means inherit. Raises BadConfig."""
+        if mode.strip().lower() in _INHERIT_WORDS:
+            return None
+        wanted = parse_protection(mode)
+        level = self.register.bricks.in_service.level
+        bricks, domains = self.register.domains(Level.BRICK), self.register.domains(level)
+        check_fits(wanted, bricks, domains if domains > 1 else None)
+        return wanted
+
+    def _converting(self, path: str) -> InodeNumber:
+        number = self._find(path).inode.number
+        if self._state.conversion(number) is None:
+            raise NothingToDo(f"no conversion of {path} itself is in progress")
+        return number
+
+    def _under_way(self, place: _Place) -> ConversionProgress | None:
+        """Return the path's own conversion, or else that of something moved into it."""
+        number, found = place.inode.number, self.converter.status()
+        own = next((one for one in found if one.number == number), None)
+        if own is not None:
+            return _progress(place.path, own)
+        below = next((one for one in found if reaches(self._state, number, one.number)), None)
+        return None if below is None else _progress(self._name(below.number), below)
+
+    def _report(self, place: _Place, *, dry_run: bool) -> ProtectReport:
+        number = place.inode.number
+        wanted = effective(self._state, number, self.default)
+        row = self._state.policy(number)
+        previous = None if row is None or row.previous in {None, row.protection} else row.previous
+        return ProtectReport(
+            path=place.path,
+            protection=wanted.name,
+            policy=None if row is None or row.protection is None else row.protection.name,
+            previous=None if previous is None else previous.name,
+            now=self.now(wanted).name,
+            dry_run=dry_run,
+            conversion=self._under_way(place),
+            estimate=None,
+        )
+
+
+def _estimate(state: State, number: InodeNumber, wanted: Protection, default: Protection, beat: Beat) -> Estimate:
+    """Run the estimate to completion and return its final totals."""
+    total = Estimate(0, 0, 0, 0, 0, 0)
+    for total in estimate(state, number, wanted, default):
+        beat(total.files)
+    return total
+
+
+def _progress(path: str, status: ConversionStatus) -> ConversionProgress:
+    return ConversionProgress(
+        path=path,
+        wanted=INHERIT if status.protection is None else status.protection.name,
+        state="paused" if status.state is ConversionState.PAUSED else "running",
+        started=status.started // NS_PER_S,
+        files=status.files,
+        files_total=status.files_total,
+        bytes_done=status.bytes_done,
+        bytes_total=status.bytes_total,
+        problem=status.problem,
+    )

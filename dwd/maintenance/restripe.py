@@ -1,0 +1,34 @@
+"""Selection of segments to rewrite in a narrower mode when there are permanently too few bricks (ADR 22).
+
+An in-service brick counts however long it is offline; an ejected or removed one does not. A segment is rewritten only
+if it will then survive more losses, and never if the volume is nearly full.
+"""
+
+from dwd.bricks.bricks import Bricks
+from dwd.model.protection import Protection
+from dwd.placement.capacity import NEARLY_FULL, capacity
+from dwd.placement.rendezvous import Chooser
+from dwd.segments.diagnosis import Diagnosis
+
+
+class Narrowing:
+    """The restriping decision, based on the bricks at construction time."""
+
+    def __init__(self, bricks: Bricks) -> None:
+        self._bricks = bricks
+        self._in_service = bricks.in_service
+        self._takers = Chooser(bricks.writable())
+
+    def helps(self, diagnosis: Diagnosis, stored_bytes: int) -> bool:
+        """Return whether to rewrite a segment that has no target bricks. `stored_bytes` is the volume's total."""
+        segment = diagnosis.segment
+        if diagnosis.away or not self._takers.bricks or self._in_service.holds(segment.protection):
+            return False
+        mode = self._takers.fitting(self._in_service.cap(segment.meant))
+        is_safer = mode.m > diagnosis.margin - len(diagnosis.leaving) and mode.m >= diagnosis.margin
+        return is_safer and self._has_room(mode, stored_bytes)
+
+    def _has_room(self, mode: Protection, stored_bytes: int) -> bool:
+        rooms = self._bricks.rooms()
+        free = capacity([rooms[one.brick] for one in self._bricks.writable() if one.brick in rooms], mode).free
+        return free > NEARLY_FULL * (stored_bytes + free)

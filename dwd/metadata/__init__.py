@@ -1,0 +1,1 @@
+"""Proposes commands, forwards them to the leader and enforces read consistency."""

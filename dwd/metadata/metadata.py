@@ -1,0 +1,254 @@
+"""Conversion of requests into commands, their proposal, and delivery of their outcomes.
+
+Every nondeterministic input of apply() is chosen here before the command is logged: the time, inode numbers and segment
+ids. In a cluster, operations are routed to the leader (`dwd.metadata.routing`), which completes the command.
+Each daemon then has a session for its own operations, so that they too are applied exactly once.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+
+import trio
+from msgspec.structs import replace
+
+from dwd.consensus.consensus import Consensus
+from dwd.consensus.leader_term import deciding_term
+from dwd.metadata.early_acks import EarlyWords
+from dwd.metadata.request_numbers import Numbering
+from dwd.metadata.routing import Asked, Router
+from dwd.model.errors import NamespaceRefusal, Unreachable
+from dwd.model.ids import Epoch, InodeNumber, NodeId, RequestNumber, SegmentId, SessionId, inode_bucket, segment_id
+from dwd.model.invariants import invariant
+from dwd.model.units import NS_PER_S
+from dwd.ports import WallClock
+from dwd.runtime.io_priority import Haste
+from dwd.statemachine.namespace.sessions import DAEMON_LABEL, find_outcome
+from dwd.statemachine.schema.commands import (
+    CloseSession,
+    Command,
+    MakeNode,
+    OpenEpoch,
+    OpenSession,
+    Operation,
+    TakeNumbers,
+)
+from dwd.statemachine.schema.lease_commands import TakeLease
+from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+
+_STANDSTILL_NS_MAX = 60 * NS_PER_S  # longest that command timestamps stand still while the clock catches up
+_NONE = RequestNumber(0)
+_NOBODY = SessionId(b"")  # the session id of a standalone daemon
+
+
+class Metadata:
+    """The interface to the namespace for the node's other services."""
+
+    def __init__(self, consensus: Consensus, state: State, clock: WallClock) -> None:
+        self._consensus = consensus
+        self._clock = clock
+        self._time = 0
+        self._next_number = 0
+        self._next_segment = 0
+        self._router: Router | None = None
+        self._session = _NOBODY  # the session for this daemon's own operations
+        self._numbering = Numbering()
+        self.state = state
+        self.early = EarlyWords()
+        self.syncs = consensus.syncs
+        self.is_awaited_abroad: Callable[[Iterable[Operation]], bool] = lambda _: False
+        self.haste = Haste()
+        self.epoch = Epoch(0)
+
+    def route(self, router: Router) -> None:
+        """Route all further operations to the leader. Their outcomes come from the local apply."""
+        self._router = router
+
+    @property
+    def keeps_order(self) -> bool:
+        """Whether submitted operations are applied in submission order at the next `pump()`."""
+        return self._router is None
+
+    async def open_session(self, session: SessionId, node: NodeId) -> None:
+        """Open the daemon's own session and close those of its earlier runs. Waits for a leader."""
+        invariant(self._router is not None, "S6", "a standalone daemon needs no session")
+        opened = trio.Event()
+        opening = Asked(OpenSession(session, DAEMON_LABEL, node, daemon=True), _NOBODY, _NONE, _NONE)
+        self._route(opening, lambda _: opened.set())
+        self.pump()
+        await opened.wait()
+        self._session = session
+        for earlier, record in list(self.state.sessions()):
+            if record.daemon and record.node == node and earlier != session:
+                await self.perform(CloseSession(earlier))
+
+    async def begin_epoch(self, node: NodeId) -> None:
+        """Open a new epoch for this run of the daemon, so that its segment ids are unique."""
+        done = await self.perform(OpenEpoch(node))
+        self.epoch = Epoch(done.value)
+
+    def new_segment_id(self) -> SegmentId:
+        """Return a segment id that has never been used."""
+        invariant(self.epoch > 0, "S1", "segment ids need an epoch")
+        self._next_segment += 1
+        return segment_id(self.epoch, self._next_segment)
+
+    def submit(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
+        """Propose one of the daemon's own operations. `done` gets the outcome at the next `pump()` or later.
+
+        Raises:
+            Unreachable: the daemon has not found a leader since it started.
+        """
+        if self._router is None or (not self._session and self._consensus.alone):
+            self._consensus.submit(self._command(Asked(operation, _NOBODY, _NONE, _NONE), self._clock.now_ns()), done)
+        else:
+            self._ask_for_daemon(operation, done)
+
+    def ask(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """Propose a session's operation. Raises Overloaded if too many are waiting for the leader."""
+        if self._router is None:
+            self._consensus.submit(self._command(asked, self._clock.now_ns()), done)
+        else:
+            self._router.submit(asked, done)
+
+    def _route(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+        """Submit one of the daemon's own operations, which are exempt from the queue limits."""
+        invariant(self._router is not None, "S6", asked)
+        if self._router is not None:
+            self._router.submit(asked, done, bounded=False)
+
+    def _ask_for_daemon(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
+        if not self._session:
+            raise Unreachable("no cluster leader has responded since this node started; see `dwd node ls`")
+        number = self._numbering.take()
+
+        def finished(outcome: Outcome) -> None:
+            self._numbering.finish(number)
+            done(outcome)
+
+        asked = Asked(operation, self._session, number, self._numbering.answered, deciding_term())
+        self._route(asked, finished)
+
+    def pump(self) -> None:
+        """Log and apply the submitted operations, or forward them to the leader."""
+        if self._router is not None:
+            self._router.pump()
+        self._consensus.pump()
+
+    def log(self, asked: Sequence[Asked], awaited_by: Collection[NodeId] = ()) -> None:
+        """Log these operations on the leader. `awaited_by` lists the other nodes that wait for them.
+
+        Raises:
+            NotLeader, Overloaded: none of them was logged.
+        """
+        if self.is_awaited_abroad(one.operation for one in asked):
+            self.syncs.hurry()
+        self._consensus.propose(list(map(self._command, asked, self._times(len(asked)))), awaited_by)
+        if self.early.wanted and (tell := self.early.teller(asked)) is not None:
+            self._consensus.own_log.when_written(tell)
+
+    def _times(self, count: int) -> list[int]:
+        """Return `count` timestamps that increase as far as the clock allows.
+
+        The clock is read at most twice, because each reading takes microseconds.
+        """
+        first = self._clock.now_ns()
+        last = first if count == 1 else self._clock.now_ns()
+        rising = range(first, min(first + count, last))
+        return [*rising, *[last] * (count - len(rising))]
+
+    def _command(self, asked: Asked, now: int) -> Command:
+        """Build a command from an operation by adding the values that the leader chooses."""
+        operation = asked.operation
+        if type(operation) is MakeNode and not (operation.number and self._may_be_lent(operation.number)):
+            # the given number cannot have been preallocated
+            operation = replace(operation, number=self._new_numbers(1))
+        elif type(operation) is LeaveWhiteout:
+            operation = replace(operation, number=self._new_numbers(1))
+        elif type(operation) is TakeNumbers:
+            operation = replace(operation, number=self._new_numbers(operation.count))
+        elif type(operation) is TakeLease:
+            operation = replace(operation, first=self._new_numbers(operation.count))
+        self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
+        if self._time - now > _STANDSTILL_NS_MAX:  # a clock was wrong: step back once rather than freeze for hours
+            self._time = max(now, self.state.volume.clock)
+        return Command(self._time, operation, asked.session, asked.request, asked.answered, asked.stamp)
+
+    async def perform(self, operation: Operation, then: Callable[[], None] | None = None) -> Done:
+        """Propose one of the daemon's own operations and wait for its outcome.
+
+        Cancellation does not withdraw the operation. `then` is called when the outcome is known, even after
+        cancellation.
+
+        Raises:
+            NamespaceRefusal: the operation was refused.
+            Unreachable: the daemon has not found a leader since it started.
+        """
+        finished = trio.Event()
+        outcomes: list[Outcome] = []
+
+        def done(outcome: Outcome) -> None:
+            outcomes.append(outcome)
+            finished.set()
+            if then is not None:
+                then()
+
+        self.submit(operation, done)
+        self.pump()
+        if not outcomes:
+            await finished.wait()
+        outcome = outcomes[0]
+        if isinstance(outcome, Refused):
+            raise NamespaceRefusal(outcome.number, type(operation).__name__)
+        return outcome
+
+    def when_told(self, action: Callable[[], None]) -> None:
+        """Call `action` once, after the current batch of outcomes has been delivered."""
+        self._consensus.telling.afterwards(action)
+
+    def when_durable(self, done: Callable[[], None]) -> None:
+        """Call `done` once everything applied so far would survive a power cut."""
+        self._consensus.when_durable(done)
+
+    async def barrier(self) -> None:
+        """Return once everything applied so far would survive a power cut."""
+        await self._consensus.barrier()
+
+    async def refresh(self) -> None:
+        """Wait until the state includes everything acknowledged so far. Raises Unreachable or Overloaded."""
+        await self._consensus.reads.barrier()
+
+    def recalled(self, session: SessionId, request: RequestNumber) -> Outcome | None:
+        """Return the stored outcome of a session's request if this is a retry, otherwise None."""
+        return find_outcome(self.state, session, request)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether callers should await `catch_up()` before submitting more work."""
+        return self._consensus.is_behind or (self._router is not None and self._router.is_full)
+
+    async def catch_up(self) -> None:
+        """Wait until the flush backlog and the queue of operations for the leader are within their limits."""
+        await self._consensus.catch_up()
+        if self._router is not None:
+            await self._router.eased()
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether barrier() would return at once."""
+        return self._consensus.is_durable
+
+    def _may_be_lent(self, number: InodeNumber) -> bool:
+        """Return whether this region may have preallocated the inode number to a mount.
+
+        Mounts of other regions use other ranges, and a follower may apply an allocation before this node does.
+        """
+        end = InodeNumber(max(self.state.volume.next_number, self._next_number))
+        return 0 < number < end and inode_bucket(number) == inode_bucket(end)
+
+    def _new_numbers(self, count: int) -> InodeNumber:
+        """Allocate `count` inode numbers and return the first. Numbers of refused commands are not reused."""
+        self._next_number = max(self._next_number, self.state.volume.next_number)
+        number = InodeNumber(self._next_number)
+        self._next_number += count
+        return number

@@ -1,0 +1,55 @@
+"""Whole-volume queries, run in a thread on a consistent read view without blocking other work."""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
+from typing import Final, TypeAlias, TypeVar
+
+import trio
+
+from dwd.consensus.consensus import Consensus
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.store import Store
+from dwd.wire.admin.protocol import Progress
+
+_AT_ONCE: Final = 2  # concurrent queries; further ones wait
+BEAT_EVERY: Final = 1024  # rows between progress callbacks
+
+T = TypeVar("T")
+Beat: TypeAlias = Callable[[int], None]  # reports the rows done; aborts the query if it was cancelled
+ShowProgress: TypeAlias = Callable[[Progress], None]
+
+
+class Snapshots:
+    """A source of read views. Each view includes everything acknowledged before it was requested."""
+
+    def __init__(self, consensus: Consensus, open_snapshot: Callable[[], AbstractContextManager[Store]]) -> None:
+        self._consensus = consensus
+        self._open_snapshot = open_snapshot
+        self._threads = trio.CapacityLimiter(_AT_ONCE)
+
+    async def ask(self, question: Callable[[State, Beat], T], show: ShowProgress | None = None) -> T:
+        """Run a query in a thread and return its result. The query must call its `Beat` periodically."""
+        await self._consensus.flush()
+
+        def beat(done: int) -> None:
+            trio.from_thread.check_cancelled()
+            if show is not None:
+                trio.from_thread.run_sync(show, Progress(done, 0, "rows", "metadata"))
+
+        def answer() -> T:
+            with self._open_snapshot() as store:
+                return question(State(store), beat)
+
+        return await trio.to_thread.run_sync(answer, limiter=self._threads)
+
+    @asynccontextmanager
+    async def held(self) -> AsyncIterator[State]:
+        """Hold one read view open for several queries, each of which is run with `in_thread()`."""
+        await self._consensus.flush()
+        with ExitStack() as stack:
+            yield await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
+
+
+async def in_thread(question: Callable[[Beat], T]) -> T:
+    """Run a query on an open read view in a thread, and return its result."""
+    return await trio.to_thread.run_sync(question, lambda _: trio.from_thread.check_cancelled())

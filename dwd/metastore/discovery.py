@@ -1,0 +1,107 @@
+"""Volume discovery, from the data directory's identity or, if that is lost, from the bricks.
+
+Nothing in this module modifies any file.
+"""
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import attrs
+import msgspec
+
+from dwd.codec.mirror_set import MirrorSet
+from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
+from dwd.host.data_dir import holds_remains, read_identity
+from dwd.metastore.mirror import MirrorFolder, brick_at, read_set
+from dwd.model.errors import CorruptIdentity, VolumeMismatch
+from dwd.model.ids import BrickId
+
+_BRICKS = "bricks"
+
+
+@attrs.frozen
+class Found:
+    """A discovered volume and the state of its metadata copies."""
+
+    identity: VolumeIdentity
+    newest: MirrorSet | None  # the newest mirror set found anywhere
+    own: MirrorSet | None  # the data directory's mirror set
+    held: VolumeIdentity | None  # the data directory's identity; None if it is lost
+    lost: str = ""  # why the identity is unusable
+
+    @property
+    def counted(self) -> frozenset[BrickId]:
+        """The bricks that hold a complete mirror, according to the newest mirror set."""
+        return frozenset(() if self.newest is None else self.newest.bricks)
+
+    @property
+    def stale(self) -> bool:
+        """Whether the data directory is outdated because the volume has since run without it."""
+        return self.own is not None and self.newest is not None and self.own.generation < self.newest.generation
+
+
+def find_volume(data: Path, named: Sequence[Path]) -> Found | None:
+    """Find a data directory's volume, or return None if it has none.
+
+    If the directory has lost its identity, search the `named` bricks, or else those in DATA/bricks.
+
+    Raises:
+        CorruptIdentity, FormatTooNew, VolumeMismatch: files exist, but no volume can be opened from them.
+    """
+    failure: CorruptIdentity | VolumeMismatch | None = None
+    identity: VolumeIdentity | None = None
+    if data.is_dir():
+        try:
+            identity = read_identity(data)
+        except (CorruptIdentity, VolumeMismatch) as error:
+            if not holds_remains(data):
+                raise
+            failure = error
+    own = read_set(data / "mirrors")
+    if identity is not None:
+        return _with_sets(data, identity, own)
+    places = [*named] or sorted((data / _BRICKS).glob("*"))
+    newest = max(_sets(places), key=lambda found: found.generation, default=None)
+    if newest is None or not newest.identity.made:
+        if failure is not None:
+            raise failure
+        return None
+    volumes = {found.identity.volume for found in _sets(places)}
+    if len(volumes) > 1:
+        raise VolumeMismatch(f"the bricks belong to {len(volumes)} different volumes; specify the bricks of only one")
+    lost = str(failure) if failure is not None else f"{data} has no identity file"
+    return Found(_where_found(newest.identity, data, places), newest, None, None, lost)
+
+
+def _with_sets(data: Path, identity: VolumeIdentity, own: MirrorSet | None) -> Found:
+    places = [data / place.path for place in identity.bricks]
+    sets = [found for found in (own, *_sets(places)) if found and found.identity.volume == identity.volume]
+    newest = max(sets, key=lambda found: found.generation, default=None)
+    if newest is not None and (own is None or own.generation < newest.generation):
+        return Found(_where_found(newest.identity, data, places), newest, own, identity)
+    return Found(_where_found(identity, data, places), newest, own, identity)
+
+
+def _sets(places: Sequence[Path]) -> Iterator[MirrorSet]:
+    for path in places:
+        found = MirrorFolder.of(path).read_set()
+        brick = brick_at(path)
+        if found is not None and brick is not None and brick.volume == found.identity.volume:
+            yield found
+
+
+def _where_found(identity: VolumeIdentity, data: Path, places: Sequence[Path]) -> VolumeIdentity:
+    """Return the identity with its brick paths updated to the bricks' current locations."""
+    here = {(brick.volume, brick.brick): path for path in places if (brick := brick_at(path)) is not None}
+    moved: list[BrickPlace] = []
+    for place in identity.bricks:
+        brick = brick_at(data / place.path)
+        found = here.get((identity.volume, place.id))
+        right = brick is not None and (brick.volume, brick.brick) == (identity.volume, place.id)
+        moved.append(place if right or found is None else BrickPlace(place.id, _written(data, found)))
+    return msgspec.structs.replace(identity, bricks=tuple(moved))
+
+
+def _written(data: Path, path: Path) -> str:
+    """Return the path to store: relative if inside the data directory, so that the latter can be moved."""
+    return written_path(str(path.relative_to(data) if path.is_relative_to(data) else path))

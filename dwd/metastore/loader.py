@@ -1,0 +1,361 @@
+"""Opening and recovery of a volume's metadata: the log, the state store and their mirrors.
+
+All current copies received the same records in the same order, and no record was acknowledged before it was on all of
+them. A crash can leave them with different lengths, each a prefix of the longest; the missing records are then appended
+to the shorter ones. If the data directory's log or state store is missing or damaged, both are replaced from a mirror:
+its snapshot, and its log from that point on. A mirror that has been dropped from the mirror set is never read.
+
+A log that has lost its tail looks like one whose last write was torn, and is accepted as it is. If the state store has
+applied the missing entries and there is no other copy, the log restarts from the store's state, because nothing newer
+exists.
+"""
+
+import logging
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import attrs
+
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.host.data_dir import DataFolder
+from dwd.host.durable_files import sync_file
+from dwd.metastore.discovery import Found
+from dwd.metastore.high_water_mark import ReachFile
+from dwd.metastore.mirror import MirrorFolder, brick_at, copy_files
+from dwd.metastore.mirrors import MetadataMirrors
+from dwd.metastore.snapshot_files import SnapshotFiles
+from dwd.metastore.sqlite_snapshot import copy_state
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.metastore.store_recovery import rebuild_state
+from dwd.metastore.wal_file import FileWal, check_end, has_wal, open_wal, records_after
+from dwd.metastore.wal_mirrored import MirroredWal
+from dwd.metastore.wal_recovery import begin_recovering
+from dwd.metastore.wal_salvage import begin_anew, is_enough, sound_records
+from dwd.model.errors import BrickFault, CorruptStore, CorruptWal, DataBusy, DwError, Fault, StoreFailed
+from dwd.model.ids import BrickId, LogIndex, NodeId
+from dwd.model.limits import LOG_TRAILING_ENTRIES
+from dwd.ports import DurableStore, SnapshotShelf, WalEnd
+from dwd.raft.configuration import Configuration
+from dwd.raft.record import Recovery, encode_begin_behind
+
+_log = logging.getLogger("dwd.metastore")
+
+
+@attrs.frozen
+class OpenMetadata:
+    """The open log, state store and mirrors of a volume."""
+
+    wal: MirroredWal
+    store: SqliteStore
+    recovery: Recovery
+    mirrors: MetadataMirrors
+
+
+@attrs.frozen
+class _Own:
+    """The data directory's own log and state store."""
+
+    wal: FileWal
+    store: SqliteStore
+    recovery: Recovery
+
+    def close(self) -> None:
+        self.store.close()
+        self.wal.abandon()
+
+
+@attrs.frozen
+class _Mirror:
+    folder: MirrorFolder
+    wal: FileWal
+
+
+@contextmanager
+def open_metadata(folder: DataFolder, found: Found, wanted: int | None) -> Iterator[OpenMetadata]:
+    """Open the log, state store and mirrors, restoring from a mirror if necessary. Blocks.
+
+    Raises:
+        CorruptWal, CorruptStore: the metadata is damaged, and no mirror can replace it.
+        DataBusy: another daemon is serving the volume.
+        Refusal, Fault: a disk failed, or the metadata belongs to another volume.
+    """
+    with ExitStack() as stack:
+        locks = _lock_copies(folder, found.identity)
+        stack.callback(_unlock, locks)  # also releases locks that are added later
+        own, copies, lost = _open(folder, found)
+        stack.callback(own.store.close)
+        if found.held != found.identity:
+            folder.put_identity(found.identity)
+        wal = MirroredWal(own.wal, copies, found.counted)
+        mirrors = MetadataMirrors(folder, found, wal, locks, wanted)
+        stack.callback(wal.close)
+        mirrors.begin(lost)
+        yield OpenMetadata(wal, own.store, own.recovery, mirrors)
+
+
+def _lock_copies(folder: DataFolder, identity: VolumeIdentity) -> dict[BrickId, int]:
+    """Lock every mirror that is present against other daemons. Raises DataBusy."""
+    locks: dict[BrickId, int] = {}
+    for place in identity.bricks:
+        mirror = MirrorFolder.of(folder.brick(place.path))
+        if not os.path.isdir(mirror.path):  # Path.is_dir would raise the I/O error of a dead disk
+            continue
+        try:
+            locks[place.id] = mirror.lock()
+        except BrickFault as fault:
+            _log.warning("%s", fault)
+        except DataBusy:
+            _unlock(locks)
+            raise
+    return locks
+
+
+def _unlock(locks: Mapping[BrickId, int]) -> None:
+    for descriptor in locks.values():
+        os.close(descriptor)
+
+
+def _open(folder: DataFolder, found: Found) -> tuple[_Own, dict[BrickId, FileWal], dict[BrickId, str]]:
+    identity = found.identity
+    folder.finish_restoring()
+    mirrors, lost = _open_mirrors(folder, found)
+    with ExitStack() as opened:
+        for mirror in mirrors.values():
+            opened.callback(mirror.wal.abandon)
+        try:
+            _check_current(found)
+            own = _open_own(folder, identity, is_lone=not (folder.in_cluster or mirrors or lost))
+            _check_reach(own, mirrors)
+        except (CorruptWal, CorruptStore) as damage:
+            _replace(folder, found, mirrors, lost, damage)
+            ReachFile(folder.reach).begin(WalEnd(0, 0))  # the old mark describes the replaced log
+            own = _open_own(folder, identity)
+        if _even_out(folder, identity, own, mirrors, lost):
+            own.close()
+            own = _open_own(folder, identity)
+        opened.pop_all()
+    return own, {brick: mirror.wal for brick, mirror in mirrors.items()}, lost
+
+
+def _replace(
+    folder: DataFolder,
+    found: Found,
+    mirrors: Mapping[BrickId, _Mirror],
+    lost: Mapping[BrickId, str],
+    damage: CorruptWal | CorruptStore,
+) -> None:
+    """Replace the damaged log or state store. Raises `damage` if no intact source exists."""
+    left = found.held is not None and not found.stale and not mirrors
+    if left and _salvage(folder, found.identity, damage):
+        return
+    if left and isinstance(damage, CorruptStore) and rebuild_state(folder, found.identity.volume, damage):
+        return
+    try:
+        _restore(folder, found.identity, mirrors, lost, damage)
+    except (CorruptWal, CorruptStore):
+        if not left or not begin_recovering(folder, found.identity.volume, damage):
+            raise
+
+
+def _check_current(found: Found) -> None:
+    if found.held is None:
+        raise CorruptWal(found.lost)
+    if found.stale:
+        raise CorruptWal("this data directory is outdated: the volume has since been served from another one")
+
+
+def _open_own(folder: DataFolder, identity: VolumeIdentity, *, is_lone: bool = False) -> _Own:
+    if identity.made and not has_wal(folder.wal):
+        raise CorruptWal(f"there is no log in {folder.wal}; restore it and the state store from the same backup")
+    check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
+    with ExitStack() as opened:
+        # Open the log first: it is only read until it is known to be intact, whereas opening the store modifies files.
+        wal, payloads = open_wal(folder.wal, identity.volume)
+        opened.callback(wal.abandon)
+        store = SqliteStore.open(folder.store, identity.volume)
+        opened.callback(store.close)
+        shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
+        recovery = recover(payloads, store, shelf, LOG_TRAILING_ENTRIES if folder.in_cluster else 0)
+        if identity.made:
+            if is_lone and 0 < recovery.last_index < store.applied_index:
+                _begin_behind_state(wal, recovery, store.applied_index, identity.node)
+            recovery.check_applied(store.applied_index)
+        opened.pop_all()
+    return _Own(wal, store, recovery)
+
+
+def _begin_behind_state(wal: FileWal, recovery: Recovery, applied: LogIndex, node: NodeId) -> None:
+    """Restart a log that lost its tail after the state store's applied index. Raises WalFault, NoSpace."""
+    _log.warning(
+        "the log has lost its tail: it ends at entry %d, but the state store has applied entry %d. The log "
+        "restarts from there, and any later changes are lost. Check the data directory's disk",
+        *(recovery.last_index, applied),
+    )
+    known = recovery.configurations
+    members = known[-1].configuration if known else Configuration((node,))
+    record = encode_begin_behind(recovery.hard_state, applied, members)
+    wal.append(record)
+    wal.sync()
+    recovery.add(wal.appended_sequence, record)
+
+
+def recover(
+    payloads: Iterable[tuple[int, bytes]], store: DurableStore, shelf: SnapshotShelf, trailing: int
+) -> Recovery:
+    """Replay WAL records to rebuild the Raft log and hard state. Blocks.
+
+    The last `trailing` applied entries are kept in memory for followers. An interrupted snapshot installation is
+    completed.
+
+    Raises:
+        CorruptWal: a record cannot be read, or the snapshot to install is damaged or missing.
+        CorruptStore: the snapshot is not a valid state of this volume.
+        StoreFailed: the disk failed.
+    """
+    recovery = Recovery(drop_to=LogIndex(max(0, store.applied_index - trailing)))
+    for sequence, payload in payloads:
+        recovery.add(sequence, payload)
+    manifest = recovery.snapshot
+    if manifest is not None and manifest.index > store.applied_index:
+        path = shelf.find_whole(manifest.id)
+        if path is None:
+            raise CorruptWal(
+                f"the log continues from a snapshot at entry {manifest.index}, which is damaged or missing"
+            )
+        store.write_replacement(path)
+        store.end_replacement()
+    return recovery
+
+
+def _check_reach(own: _Own, mirrors: Mapping[BrickId, _Mirror]) -> None:
+    """Check that no mirror's log starts after the local log ends, as it would if the latter is a backup."""
+    ours = own.wal.appended_sequence
+    for brick, mirror in mirrors.items():
+        if mirror.wal.first_sequence > ours:
+            own.close()
+            raise CorruptWal(f"the log ends at record {ours}, but the mirror on brick {brick} starts at a later record")
+
+
+def _open_mirrors(folder: DataFolder, found: Found) -> tuple[dict[BrickId, _Mirror], dict[BrickId, str]]:
+    mirrors: dict[BrickId, _Mirror] = {}
+    lost: dict[BrickId, str] = {}
+    paths = {place.id: folder.brick(place.path) for place in found.identity.bricks}
+    for brick in found.newest.bricks if found.newest else ():
+        if brick not in paths:
+            continue
+        try:
+            mirrors[brick] = _open_mirror(paths[brick], found.identity, brick)
+        except DwError as failure:
+            _log.error("the metadata mirror on brick %d cannot be used: %s", brick, failure)
+            lost[brick] = str(failure)
+    return mirrors, lost
+
+
+def _open_mirror(path: Path, identity: VolumeIdentity, brick: BrickId) -> _Mirror:
+    superblock = brick_at(path)
+    if superblock is None or (superblock.volume, superblock.brick) != (identity.volume, brick):
+        raise BrickFault(f"{path}: the brick is missing")
+    folder = MirrorFolder.of(path)
+    folder.check_there()
+    if not has_wal(folder.wal):
+        raise CorruptWal(f"there is no log in {folder.wal}")
+    return _Mirror(folder, open_wal(folder.wal, identity.volume)[0])
+
+
+def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | CorruptStore) -> bool:
+    """Restart a replica's log after the damaged part, if the state store has applied everything before.
+
+    Return False, changing nothing, if that is not possible. Raises StoreFailed.
+    """
+    if not folder.in_cluster or not isinstance(damage, CorruptWal):
+        return False
+    try:
+        check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
+        records = sound_records(folder.wal, identity.volume)
+        store = SqliteStore.open(folder.store, identity.volume)
+        applied = store.applied_index
+        store.close()  # closing leaves no side files next to the database
+        if not is_enough(records, applied):
+            return False
+        target = folder.begin_restoring()
+        copy_state(folder.store, target.store)
+        sync_file(target.store)
+        begin_anew(target.wal, identity.volume, records)
+    except OSError as error:
+        raise StoreFailed(f"{folder.path}: {error.strerror}") from error
+    except (CorruptStore, CorruptWal):
+        return False
+    folder.end_restoring()
+    _log.warning(
+        "%s; the state as of command %d is intact, so the log restarts at record %d", damage, applied, records[0][0]
+    )
+    return True
+
+
+def _restore(
+    folder: DataFolder,
+    identity: VolumeIdentity,
+    mirrors: Mapping[BrickId, _Mirror],
+    lost: Mapping[BrickId, str],
+    damage: CorruptWal | CorruptStore,
+) -> None:
+    """Replace the local log and state store from a mirror. Raises `damage` if no mirror is intact."""
+    reasons = dict(lost)
+    for brick, mirror in sorted(mirrors.items(), key=lambda item: -item[1].wal.appended_sequence):
+        target = folder.begin_restoring()
+        try:
+            applied = mirror.folder.restore_snapshot(target.store, identity.volume)
+            copy_files(mirror.folder.wal, target.wal)
+        except Fault as failure:
+            reasons[brick] = str(failure)
+            continue
+        folder.end_restoring()
+        _log.warning(
+            "%s; restored from the mirror on brick %d: the state as of command %d, and the log up to record %d",
+            *(damage, brick, applied, mirror.wal.appended_sequence),
+        )
+        return
+    if not reasons and folder.in_cluster and isinstance(damage, CorruptWal):
+        raise CorruptWal(
+            f"{damage}. This cluster node may have lost votes or entries that it acknowledged; remove it from the "
+            "cluster (dwd node remove), then rejoin it with an empty data directory"
+        ) from damage
+    if not reasons:
+        raise damage
+    told = "; ".join(f"brick {brick}: {reason}" for brick, reason in sorted(reasons.items()))
+    raise type(damage)(f"{damage}; no current mirror can be used either: {told}") from damage
+
+
+def _even_out(
+    folder: DataFolder,
+    identity: VolumeIdentity,
+    own: _Own,
+    mirrors: dict[BrickId, _Mirror],
+    lost: dict[BrickId, str],
+) -> bool:
+    """Extend every copy of the log to match the longest. Return whether the local log was extended."""
+    ends = {folder.wal: own.wal.appended_sequence}
+    ends |= {mirror.folder.wal: mirror.wal.appended_sequence for mirror in mirrors.values()}
+    longest = max(ends, key=lambda path: ends[path])
+    for brick, mirror in tuple(mirrors.items()):
+        try:
+            _extend(mirror.wal, longest, identity, ends[longest])
+        except DwError as failure:
+            _log.error("the metadata mirror on brick %d cannot be used: %s", brick, failure)
+            lost[brick] = str(failure)
+            mirrors.pop(brick).wal.abandon()
+    return _extend(own.wal, longest, identity, ends[longest])
+
+
+def _extend(wal: FileWal, source: Path, identity: VolumeIdentity, end: int) -> bool:
+    if wal.appended_sequence == end:
+        return False
+    last = wal.appended_sequence
+    records = records_after(source, identity.volume, last - 1)
+    if next(records)[0] != last:  # both logs must have it: a log's first record may stand for all earlier ones
+        raise CorruptWal(f"{source} does not go back as far as record {last}")
+    for _, payload in records:
+        wal.append(payload)
+    return True

@@ -1,0 +1,79 @@
+"""Restart of a replica from the intact part of a damaged log, without voting (dwd.raft.log_loss_recovery).
+
+The recovering state is recorded in the new log, which replaces the node's log in one atomic rename.
+"""
+
+import logging
+from typing import Final
+
+from dwd.host.data_dir import DataFolder
+from dwd.host.durable_files import sync_file
+from dwd.metastore.high_water_mark import ReachFile
+from dwd.metastore.sqlite_snapshot import copy_state
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.metastore.wal_salvage import begin_anew, whole_parts
+from dwd.model.errors import CorruptStore, Fault, StoreFailed
+from dwd.model.ids import LogIndex, NodeId, Term, VolumeId
+from dwd.raft.log_loss_recovery import recovering_state, whole_around
+from dwd.raft.record import encode_record
+from dwd.raft.types import HardState
+
+_log = logging.getLogger("dwd.metastore")
+_NOTHING: Final = HardState(Term(0), NodeId(0), LogIndex(0))
+
+
+def begin_recovering(folder: DataFolder, volume: VolumeId, damage: Fault) -> bool:
+    """Replace the damaged log with one that keeps the node from voting until it has recovered. Blocks.
+
+    The node keeps its state store, or gets an empty one if no intact part of the log continues from it. The old files
+    are quarantined. Returns False, and changes nothing, if the node has no peers or no recorded upper bound on its
+    terms.
+
+    Raises:
+        VolumeMismatch, FormatTooNew: the files belong to another volume or a newer version.
+        StoreFailed, WalFault, NoSpace: the disk failed or is full.
+    """
+    reach = ReachFile(folder.reach)
+    bound = reach.kept.bound
+    if not folder.in_cluster or not bound:
+        return False
+    try:
+        applied = _applied(folder, volume)
+        found = None if applied is None else whole_around(whole_parts(folder.wal, volume), applied)
+        records, left = found or ((), _NOTHING)
+        state = recovering_state(bound, left)
+        reach.want(state.term, sole=False)
+        reach.begin(reach.end)  # the end of the old log, which is still in place
+        target = folder.begin_restoring()
+        if found is None:
+            SqliteStore.create(target.store, volume)
+        else:
+            copy_state(folder.store, target.store)
+            sync_file(target.store)
+        next_sequence = records[-1][0] + 1 if records else 1
+        begin_anew(target.wal, volume, [*records, (next_sequence, encode_record(state, []))])
+    except OSError as error:
+        raise StoreFailed(f"{folder.path}: {error.strerror}") from error
+    folder.end_restoring()
+    what = (
+        "with an empty state"
+        if found is None
+        else f"with the state after command {applied} and the intact part of the log"
+    )
+    _log.warning(
+        "this node continues %s, and will not vote until the leader has resent the entries it may have lost; the "
+        "old files are kept in %s: %s",
+        *(what, folder.path / "damaged", damage),
+    )
+    return True
+
+
+def _applied(folder: DataFolder, volume: VolumeId) -> LogIndex | None:
+    """Return the state store's applied index, or None if the store is corrupt."""
+    try:
+        store = SqliteStore.open(folder.store, volume)
+    except CorruptStore:
+        return None
+    applied = store.applied_index
+    store.close()  # closing removes SQLite's auxiliary files
+    return applied

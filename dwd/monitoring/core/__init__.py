@@ -1,0 +1,1 @@
+"""Pure monitoring logic: Grafana dashboards, alert rules and redaction."""

@@ -1,0 +1,208 @@
+"""The health state of a node: active health codes, their counts and start times, and mutes.
+
+Health is evaluated every few seconds and on each request, without blocking. A mute ends when it expires or when the
+code's count rises above its count at the time of muting. At most FINDINGS_MAX findings are listed; all are counted.
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
+from typing import Final, Literal, Protocol
+
+import attrs
+import trio
+
+from dwd.codec.mutes import Mute, Mutes
+from dwd.model.duration import parse_duration
+from dwd.model.errors import Refusal, StoreFailed
+from dwd.model.escaping import shown_text
+from dwd.model.units import NS_PER_S
+from dwd.ports import WallClock
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.runtime.shield import finishing
+from dwd.wire.admin.reports import FINDINGS_MAX
+from dwd.wire.admin.reports_health import (
+    HealthDetailReport,
+    HealthFinding,
+    HealthReport,
+    HealthRow,
+    MuteReport,
+    MuteRow,
+)
+from dwd.wire.health import CODES, HealthCode, Severity, Symptom
+
+log = logging.getLogger("dwd.monitoring")
+
+_PERIOD_S: Final = 5.0
+_ORDER: Final = {Severity.ERROR: 0, Severity.WARNING: 1, Severity.INFO: 2}
+_PLACES: Final = {code.name: (_ORDER[code.severity], place) for place, code in enumerate(CODES.values())}
+
+
+class MuteKeeper(Protocol):
+    """Persistent storage for mutes (dwd.daemon.operator_files). Its methods block."""
+
+    def read(self) -> Mutes:
+        """Return all stored mutes."""
+
+    def write(self, mutes: Mutes) -> None:
+        """Replace the stored mutes. Raises StoreFailed."""
+
+
+@attrs.frozen
+class CodeState:
+    """An active health code."""
+
+    code: HealthCode
+    count: int
+    since_ns: int
+    muted_until_ns: int | None
+
+    @property
+    def counts(self) -> bool:
+        """Whether the code affects the health status, that is, whether it is not muted."""
+        return self.muted_until_ns is None
+
+
+class Health:
+    """The health monitor of a node."""
+
+    def __init__(self, symptoms: Callable[[], Iterable[Symptom]], keeper: MuteKeeper, clock: WallClock) -> None:
+        """Load the stored mutes. `symptoms` returns the current problems."""
+        self._symptoms = symptoms
+        self._keeper = keeper
+        self._clock = clock
+        self._since: dict[str, int] = {}
+        self._told: dict[tuple[str, str], Symptom] = {}  # last seen by news(), by code and subject
+        self._mutes = {mute.code: mute for mute in keeper.read().mutes if mute.code in CODES}
+        self._kept = self._mutes  # the mutes as last stored
+        self._changing = trio.Lock()
+
+    async def run(self) -> None:
+        """Evaluate health periodically, so that each code's `since` time is accurate."""
+        while True:
+            self.look()
+            if self._mutes != self._kept:  # a mute has ended and must not return after a restart
+                try:
+                    await self._keep(lambda mutes: mutes)
+                except StoreFailed as failure:
+                    log.warning("cannot save the muted health codes: %s", failure)
+            await next_beat(_PERIOD_S)
+
+    def look(self) -> list[CodeState]:
+        """Return the active codes, most severe first, with causes before their effects."""
+        return self._states(self._symptoms())
+
+    def _states(self, symptoms: Iterable[Symptom]) -> list[CodeState]:
+        now, counts = self._clock.now_ns(), dict[str, int]()
+        for symptom in symptoms:
+            name = symptom.code.name
+            counts[name] = counts.get(name, 0) + symptom.count
+        self._since = {name: self._since.get(name, now) for name in counts}
+        self._mutes = {
+            name: mute
+            for name, mute in self._mutes.items()
+            if mute.until_ns > now and counts.get(name, 0) <= mute.count
+        }
+        states = [
+            CodeState(
+                CODES[name], count, self._since[name], self._mutes[name].until_ns if name in self._mutes else None
+            )
+            for name, count in counts.items()
+        ]
+        return sorted(states, key=lambda state: _PLACES[state.code.name])
+
+    def news(self) -> tuple[list[Symptom], list[Symptom]]:
+        """Return the symptoms that have appeared and those that have cleared since the last call, for logging.
+
+        A symptom is identified by its code and subject, not by its text. Only the first FINDINGS_MAX are considered.
+        """
+        now = {(symptom.code.name, symptom.subject): symptom for symptom in islice(self._symptoms(), FINDINGS_MAX)}
+        come = [symptom for key, symptom in now.items() if key not in self._told]
+        gone = [symptom for key, symptom in self._told.items() if key not in now]
+        self._told = now
+        return come, gone
+
+    # ---- admin commands ----
+
+    def report(self) -> HealthReport:
+        """Return the health summary, with one row per code."""
+        return _report(self.look())
+
+    def detail(self) -> HealthDetailReport:
+        """Return the individual findings."""
+        return self.both()[1]
+
+    def both(self) -> tuple[HealthReport, HealthDetailReport]:
+        """Return the summary and the individual findings from a single evaluation."""
+        symptoms = list(self._symptoms())
+        states = self._states(symptoms)
+        by_name = {state.code.name: state for state in states}
+        symptoms.sort(key=lambda symptom: _PLACES[symptom.code.name])
+        found = tuple(_finding(symptom, by_name) for symptom in symptoms[:FINDINGS_MAX])
+        detail = HealthDetailReport(status=_status(states), findings=found, findings_total=len(symptoms))
+        return _report(states), detail
+
+    async def mute(self, name: str, duration: str) -> MuteReport:
+        """Mute a health code for the given duration.
+
+        Raises:
+            Refusal: the code is unknown or the duration is invalid.
+            StoreFailed: the mute cannot be saved.
+        """
+        seconds = parse_duration(duration)
+        if name not in CODES:
+            raise Refusal(f"unknown health code {name!r}; `dwd health` lists the active codes")
+        count = next((state.count for state in self.look() if state.code.name == name), 0)
+        mute = Mute(name, self._clock.now_ns() + seconds * NS_PER_S, max(1, count))
+        return await self._keep(lambda mutes: {**mutes, name: mute})
+
+    async def unmute(self, name: str) -> MuteReport:
+        """Unmute a health code. Raises Refusal, StoreFailed."""
+        if name not in self._mutes:
+            raise Refusal(f"{name!r} is not muted")
+        return await self._keep(lambda mutes: {code: mute for code, mute in mutes.items() if code != name})
+
+    async def _keep(self, change: Callable[[dict[str, Mute]], dict[str, Mute]]) -> MuteReport:
+        """Apply a change to the mutes and save them. Changes are serialized."""
+        async with self._changing, finishing():
+            mutes = change(self._mutes)
+            await trio.to_thread.run_sync(self._keeper.write, Mutes(tuple(mutes.values())))
+            self._mutes = self._kept = mutes
+        rows = (MuteRow(code=one.code, until=one.until_ns // NS_PER_S, count=one.count) for one in mutes.values())
+        return MuteReport(muted=tuple(rows))
+
+
+def _report(states: list[CodeState]) -> HealthReport:
+    return HealthReport(status=_status(states), codes=tuple(_row(state) for state in states))
+
+
+def _status(states: Iterable[CodeState]) -> Literal["ok", "warning", "error"]:
+    severities = {state.code.severity for state in states if state.counts}
+    if Severity.ERROR in severities:
+        return "error"
+    return "warning" if Severity.WARNING in severities else "ok"
+
+
+def _row(state: CodeState) -> HealthRow:
+    until = state.muted_until_ns
+    return HealthRow(
+        code=state.code.name,
+        severity=state.code.severity.value,
+        count=state.count,
+        summary=state.code.summary,
+        remedy=state.code.remedy,
+        since=state.since_ns // NS_PER_S,
+        muted_until=None if until is None else until // NS_PER_S,
+    )
+
+
+def _finding(symptom: Symptom, states: Mapping[str, CodeState]) -> HealthFinding:
+    return HealthFinding(
+        code=symptom.code.name,
+        severity=symptom.code.severity.value,
+        subject=symptom.subject,
+        evidence=shown_text(symptom.text),
+        remedy=symptom.code.remedy,
+        count=symptom.count,
+        muted=not states[symptom.code.name].counts,
+    )

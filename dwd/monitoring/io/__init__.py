@@ -1,0 +1,1 @@
+"""Monitoring drivers: trace export, dashboard files and host diagnostics."""

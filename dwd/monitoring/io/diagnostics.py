@@ -1,0 +1,227 @@
+"""Node diagnostics collected without the daemon: data directory, process, machine, mounts and logs.
+
+Nothing is modified and no volume content is read. Unreadable items are reported as such. Any function may hang on an
+unresponsive disk, so the caller must apply a timeout (dwd.host.timed_subprocess).
+"""
+
+import importlib.metadata
+import os
+import platform
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from dwd.host.data_dir import read_identity
+from dwd.host.durable_files import read_small
+from dwd.model.errors import DwError
+from dwd.model.escaping import shown_name
+from dwd.model.units import MIB, NS_PER_S
+from dwd.monitoring.core.redaction import Json
+from dwd.security.pki.certificates import certified_pem
+from dwd.security.pki.cluster_dir import CLUSTER, ClusterFolder
+
+LOG_BYTES: Final = MIB  # read from the end of each log
+LOGS: Final = ("dwd.log", "dwfs.log")
+_LISTED_MAX: Final = 1000  # files listed per directory
+_LISTED: Final = ("", "wal", "store", "snapshots", "damaged", CLUSTER)
+_OF_A_PROCESS: Final = ("State", "VmPeak", "VmRSS", "VmSwap", "Threads", "FDSize", "voluntary_ctxt_switches")
+_LIBRARIES: Final = (
+    *("attrs", "blake3", "cryptography", "h11", "msgspec", "prometheus-client", "pyeclib", "pyfuse3", "rich"),
+    *("sortedcontainers", "trio", "xxhash"),
+)
+_OURS: Final = ("fuse.dwfs", "fuse")
+_FEW_BYTES: Final = 1 << 16
+
+
+def machine_facts() -> dict[str, Json]:
+    """Return information about the machine, the kernel, Python and the installed libraries."""
+    kernel = os.uname()
+    os_release = dict(re.findall(r'^(\w+)="?([^"\n]*)"?$', _read("/etc/os-release"), re.MULTILINE))
+    memory = dict(re.findall(r"^(\w+):\s+(\d+) kB$", _read("/proc/meminfo"), re.MULTILINE))
+    return {
+        "kernel": kernel.sysname,
+        "kernel_release": kernel.release,
+        "kernel_numbers": "".join(re.findall(r"^\d+(?:[.-]\d+)*", kernel.release)),
+        "machine": kernel.machine,
+        "system": f"{os_release.get('ID', '')} {os_release.get('VERSION_ID', '')}".strip(),
+        "cpus": os.cpu_count() or 0,
+        "memory_kib": {name: int(memory[name]) for name in ("MemTotal", "MemAvailable", "SwapFree") if name in memory},
+        "load": list(os.getloadavg()),
+        "python": platform.python_version(),
+        "libraries": {name: _version(name) for name in _LIBRARIES},
+        "uid": os.geteuid(),
+        "pressure": {name: _read(f"/proc/pressure/{name}") for name in ("cpu", "io", "memory")},
+        "fuse_device": _mode("/dev/fuse"),
+        "user_allow_other": bool(re.search(r"^\s*user_allow_other", _read("/etc/fuse.conf"), re.MULTILINE)),
+    }
+
+
+def _version(name: str) -> str:
+    try:
+        return importlib.metadata.version(name)
+    except importlib.metadata.PackageNotFoundError:
+        return ""
+
+
+def _mode(path: str) -> str:
+    try:
+        return f"{os.stat(path).st_mode & 0o777:o}"
+    except OSError as error:
+        return error.strerror or ""
+
+
+def process_facts(pid: int) -> dict[str, Json]:
+    """Return the /proc information of a process, including where it is blocked if it hangs."""
+    status = dict(re.findall(r"^(\w+):\t(.*)$", _read(f"/proc/{pid}/status"), re.MULTILINE))
+    if not status:
+        return {"pid": pid, "problem": "the process does not exist or belongs to another user"}
+    return {
+        "pid": pid,
+        "status": {name: status[name] for name in _OF_A_PROCESS if name in status},
+        "waits_in": _waits(pid),
+        "open_files": _count(Path(f"/proc/{pid}/fd")),
+        "limits": _read(f"/proc/{pid}/limits"),
+        "io": _read(f"/proc/{pid}/io"),
+    }
+
+
+def _waits(pid: int) -> dict[str, Json]:
+    """Return the kernel wait channel of each thread."""
+    try:
+        threads = sorted(os.listdir(f"/proc/{pid}/task"))[:_LISTED_MAX]
+    except OSError:
+        return {}
+    return {thread: _read(f"/proc/{pid}/task/{thread}/wchan") for thread in threads}
+
+
+def _count(folder: Path) -> int:
+    try:
+        return len(os.listdir(folder))
+    except OSError:
+        return 0
+
+
+def folder_facts(data: Path) -> Iterator[tuple[str, dict[str, Json]]]:
+    """Yield the report files for a data directory: its identity, cluster settings and file listing."""
+    yield "identity.json", _identity(data)
+    yield "cluster.json", _cluster(data)
+    yield "folder.json", {"data": _shown(data), "files": {name or "top": _listed(data / name) for name in _LISTED}}
+
+
+def _identity(data: Path) -> dict[str, Json]:
+    try:
+        identity = read_identity(data)
+    except DwError as error:
+        return {"problem": str(error)}
+    if identity is None:
+        return {"problem": "the directory contains no volume"}
+    return {
+        "volume": identity.volume.hex(),
+        "node": identity.node,
+        "made": identity.made,
+        "protection": identity.protection.name,
+        "bricks": [{"id": place.id, "path": place.path} for place in identity.bricks],
+    }
+
+
+def _cluster(data: Path) -> dict[str, Json]:
+    """Return the node's cluster settings, excluding all keys."""
+    folder = ClusterFolder(data)
+    if not folder.exists:
+        return {"member": False}
+    found: dict[str, Json] = {"member": True}
+    try:
+        settings = folder.settings()
+        found["settings"] = {
+            name: getattr(settings, name) for name in ("name", "listen", "address", "region", "zone", "rack", "witness")
+        }
+        found["known"] = [{"node": node, "address": address} for node, address in sorted(folder.addresses().items())]
+        certificate = certified_pem(read_small(folder.path / "node.pem"))
+        found["certificate"] = {"node": certificate.node, "ends": certificate.ends_ns // NS_PER_S}
+    except (DwError, OSError) as error:
+        found["problem"] = str(error)
+    return found
+
+
+def _listed(folder: Path) -> Json:
+    """Return the names, sizes and times of a directory's files. Unexpected files matter and are listed too."""
+    try:
+        names = sorted(os.listdir(folder))
+    except OSError as error:
+        return error.strerror
+    rows: list[Json] = []
+    for name in names[:_LISTED_MAX]:
+        found = os.lstat(folder / name)
+        mode = f"{found.st_mode:o}"
+        rows.append({"entry": shown_name(os.fsencode(name)), "size": found.st_size, "mode": mode,
+                     "changed": round(found.st_mtime)})  # fmt: skip
+    return [*rows, {"left_out": len(names) - _LISTED_MAX}] if len(names) > _LISTED_MAX else rows
+
+
+def device_facts(path: Path) -> dict[str, Json]:
+    """Return the capacity and free space of the file system that contains `path`."""
+    try:
+        found = os.statvfs(path)
+    except OSError as error:
+        return {"path": _shown(path), "problem": error.strerror}
+    return {
+        "path": _shown(path),
+        "device": path.stat().st_dev,
+        "size": found.f_blocks * found.f_frsize,
+        "free": found.f_bavail * found.f_frsize,
+        "files_free": found.f_favail,
+        "read_only": bool(found.f_flag & os.ST_RDONLY),
+    }
+
+
+def mount_facts(paths: list[Path]) -> dict[str, Json]:
+    """Return the dwfs mounts and the mounts that contain `paths`, without accessing any disk."""
+    *lines, _ = _read("/proc/self/mountinfo").split("\n")  # a long table is truncated mid-line
+    rows = [line.partition(" - ") for line in lines]
+    table = [(left.split(" "), right.split(" ")) for left, _, right in rows]
+    ours: list[Json] = [
+        _mount_row(left, right) | {"read_ahead_kb": _read(f"/sys/class/bdi/{left[2]}/read_ahead_kb").strip()}
+        for left, right in table
+        if right[0] in _OURS
+    ]
+    below: list[Json] = []
+    for path in paths:
+        text = _shown(path)
+        above = [row for row in table if f"{text}/".startswith(f"{row[0][4].rstrip('/')}/")]
+        if above:
+            left, right = max(above, key=lambda row: len(row[0][4]))
+            below.append({"path": text, "lies_on": _mount_row(left, right)})
+    return {"dwfs": ours, "below": below}
+
+
+def _mount_row(left: list[str], right: list[str]) -> dict[str, Json]:
+    return {
+        "mount_point": left[4],
+        "device": left[2],
+        "file_system": right[0],
+        "source": right[1],
+        "options": f"{left[5]} {right[2]}",
+    }
+
+
+def log_lines(path: Path) -> Iterator[str]:
+    """Yield the last complete lines of a log. Raises OSError."""
+    with path.open("rb") as file:
+        size = file.seek(0, os.SEEK_END)
+        file.seek(max(0, size - LOG_BYTES))
+        lines = file.read(LOG_BYTES).decode("utf-8", "backslashreplace").split("\n")
+    yield from lines[1 if size > LOG_BYTES else 0 :]
+
+
+def _read(path: str) -> str:
+    """Read a small system file; return an empty string if it is unreadable."""
+    try:
+        with open(path, "rb") as file:
+            return file.read(_FEW_BYTES).decode("utf-8", "backslashreplace")
+    except OSError:
+        return ""
+
+
+def _shown(path: Path) -> str:
+    return shown_name(os.fsencode(path))

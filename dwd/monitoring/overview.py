@@ -1,0 +1,125 @@
+"""The overview of a node and its volume, with the last hour of history.
+
+It reads only memory and neither blocks nor takes locks. The history uses the same counters as the metrics endpoint.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Final, Literal
+
+import attrs
+import trio
+
+from dwd.cluster.node_operations import NodeOperations
+from dwd.maintenance.rebalance import Mover
+from dwd.maintenance.scrub import Scrubber
+from dwd.maintenance.throttle import Pacer
+from dwd.model.units import NS_PER_S
+from dwd.monitoring.health import Health
+from dwd.monitoring.history import SAMPLE_S, Counted, History
+from dwd.monitoring.status import Administration, shown_healing, shown_scrub
+from dwd.ports import WallClock
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.wire.admin.reports import BrickStatus
+from dwd.wire.admin.reports_overview import OverviewReport, Repair
+from dwd.wire.admin.reports_protection import DrainRow
+from dwd.wire.admin.reports_regions import RegionRow
+from dwd.wire.metrics_mount import OPERATIONS
+
+FINDINGS_SHOWN: Final = 100
+BRICKS_SHOWN: Final = 512
+_READS: Final = ("read",)
+_WRITES: Final = ("write", "flush", "fsync", "fsyncdir")
+_NAMES: Final = tuple(name for name in OPERATIONS if name not in {*_READS, *_WRITES})
+
+
+@attrs.frozen(eq=False)
+class Overview:
+    """The source of a node's overview for `dwd top` and the web UI."""
+
+    administration: Administration
+    health: Health
+    nodes: NodeOperations
+    scrubber: Scrubber
+    mover: Mover
+    pacer: Pacer
+    clock: WallClock
+    regions: Callable[[], Sequence[RegionRow]]
+    history: History
+
+    async def run(self) -> None:
+        """Record history samples until cancelled."""
+        while True:
+            self.history.take(self._counted())
+            if self.administration.register.bricks.rooms():  # unknown until the bricks are measured
+                self.history.take_room(trio.current_time(), self.administration.metadata.state.volume.used)
+            await next_beat(SAMPLE_S)
+
+    def report(self, since: float) -> OverviewReport:
+        """Return the current overview, with the samples taken after `since`."""
+        services = self.administration
+        facts, space = services.facts, services.space_status()
+        (health, detail), shown = self.health.both(), self.nodes.show()
+        mine = next((row.name for row in shown.nodes if row.id == shown.answered_by), "")
+        bricks = services.bricks()
+        state: Literal["serving", "degraded"] = "degraded" if services.symptoms() else "serving"
+        return OverviewReport(
+            time=self.clock.now_ns() // NS_PER_S,
+            state="stopping" if services.stopping else state,
+            volume=facts.identity.volume.hex(),
+            version=facts.version,
+            node=shown.answered_by,
+            name=mine,
+            uptime=trio.current_time() - facts.started,
+            leader=shown.leader,
+            leads=services.consensus.leads,
+            health=health.status,
+            codes=health.codes,
+            findings=detail.findings[:FINDINGS_SHOWN],
+            findings_total=detail.findings_total,
+            protection=facts.identity.protection.name,
+            protection_now=services.protection_now(),
+            margin=facts.identity.protection.m,
+            space=space,
+            forecast=self.history.forecast(space.available),
+            inodes=services.metadata.state.volume.inodes,
+            bricks=_worst_first(bricks)[:BRICKS_SHOWN],
+            bricks_total=len(bricks),
+            nodes=shown.nodes,
+            regions=tuple(self.regions()),
+            mounts=services.connected(),
+            repair=self._repair() if services.consensus.leads else None,
+            conversions=services.protecting.conversions(),
+            samples=self.history.since(since),
+        )
+
+    def _repair(self) -> Repair:
+        healing, moving = self.administration.healer.status(), self.mover.status()
+        return Repair(
+            healing=shown_healing(healing),
+            by_margin={str(margin): count for margin, count in sorted(healing.by_margin.items())},
+            draining=tuple(DrainRow(brick=brick, bytes_left=left) for brick, left in sorted(moving.draining.items())),
+            balancing=moving.balance_left,
+            scrub=shown_scrub(self.scrubber.status()),
+        )
+
+    def _counted(self) -> Counted:
+        mounts, segments = self.administration.mounts.measures, self.administration.segments.counters
+        totals = mounts.totals()
+        return Counted(
+            time=self.clock.now_ns() / NS_PER_S,
+            steady=trio.current_time(),
+            read=totals.read,
+            written=totals.written,
+            failed=totals.failed,
+            reads=mounts.counts(_READS),
+            writes=mounts.counts(_WRITES),
+            names=mounts.counts(_NAMES),
+            segment_read=segments.bytes_read,
+            segment_written=segments.bytes_written,
+            background=self.pacer.status().bytes_spent,
+        )
+
+
+def _worst_first(bricks: tuple[BrickStatus, ...]) -> tuple[BrickStatus, ...]:
+    """Sort unhealthy bricks first, so that truncating the list drops healthy ones."""
+    return tuple(sorted(bricks, key=lambda brick: (brick.state == "online", brick.standing == "active", brick.id)))

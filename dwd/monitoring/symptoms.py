@@ -1,0 +1,176 @@
+"""Pure functions that derive health symptoms from the state of bricks, repair, free space and scrub."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from dwd.files.space import Room
+from dwd.maintenance.scrub import ScrubStatus
+from dwd.model.ids import BrickId
+from dwd.model.protection import Protection
+from dwd.model.topology import Level
+from dwd.placement.capacity import NEARLY_FULL
+from dwd.placement.mirrors import MirrorCount
+from dwd.wire import health
+from dwd.wire.admin.reports import BrickStatus, ConversionProgress, HealingStatus
+from dwd.wire.admin.reports_overview import Forecast
+from dwd.wire.health import HealthCode, Symptom
+
+_HEALING: Final = "segments"
+_FULL_S_LEAST: Final = 4 * 86400  # warn early enough to buy a disk
+_WATCHED_S_LEAST: Final = 6 * 3600  # an hour of bulk copying does not predict the next days
+_STATES: Final[dict[str, HealthCode]] = {
+    "suspected": health.BRICK_SUSPECTED,
+    "missing": health.BRICK_MISSING,
+    "read-only": health.BRICK_FAULTED,
+    "faulted": health.BRICK_FAULTED,
+    "other-volume": health.BRICK_FOREIGN,
+}
+_LOST: Final = "if it is lost, run `dwd brick replace {} FOLDER`"
+_REMEDIES: Final = {
+    "suspected": "check its disk; `dwd brick drain {}` moves its data off while it still works",
+    "other-volume": "`dwd brick ls` shows which brick is at each path",
+}
+
+
+def brick_symptoms(bricks: Iterable[BrickStatus]) -> Iterator[Symptom]:
+    """Yield a symptom for each brick that is not online or has been ejected."""
+    for brick in bricks:
+        evidence = brick.evidence.removeprefix(f"brick {brick.path}: ").removeprefix(f"brick {brick.id}: ")
+        subject, why = f"brick {brick.id}", f": {evidence}" if evidence else ""
+        if brick.state != "online":
+            remedy = _REMEDIES.get(brick.state, _LOST).format(brick.id)
+            text = f"{subject} ({brick.path}) is {brick.state}{why}; {remedy}"
+            yield Symptom(_STATES[brick.state], subject, text)
+        elif brick.standing == "ejected":
+            text = f"{subject} ({brick.path}) is ejected{why}; {_LOST.format(brick.id)}"
+            yield Symptom(health.BRICK_EJECTED, subject, text)
+
+
+def mode_symptoms(wanted: str, now: str, full: Sequence[BrickId]) -> Iterator[Symptom]:
+    """Yield a symptom if new data gets weaker protection than configured."""
+    if wanted == now:
+        return
+    if full:
+        names = ", ".join(map(str, full))
+        text = (
+            f"new data is written as {now} instead of {wanted} because bricks are full ({names}): delete files or "
+            "add bricks"
+        )
+        yield Symptom(health.BRICKS_FULL, "volume", text, len(full))
+    else:
+        text = (
+            f"new data is written as {now} because too few bricks are available for {wanted}: bring bricks back "
+            "online or add more"
+        )
+        yield Symptom(health.PROTECTION_FALLBACK, "volume", text)
+
+
+def domain_symptoms(protection: Protection, level: Level, domains: int) -> Iterator[Symptom]:
+    """Yield a symptom if there are too few failure domains to survive the loss of one at the given level.
+
+    With several domains, but too few, a fallback mode protects new data; existing data remains at risk.
+    """
+    if protection.m and 0 < domains < protection.least_domains:
+        what, there = ("", "is 1") if domains == 1 else (f" for data stored as {protection.name}", f"are {domains}")
+        text = (
+            f"the loss of a {level} cannot be tolerated as configured{what}: {protection.name} needs "
+            f"{protection.least_domains} {level}s, and there {there}; add more, or lower the availability setting"
+        )
+        yield Symptom(health.FEW_DOMAINS, "volume", text)
+
+
+def healing_symptoms(healing: HealingStatus) -> Iterator[Symptom]:
+    """Yield symptoms for segments that are lost, degraded, damaged or at a fallback mode."""
+    if healing.lost:
+        text = (
+            f"{healing.lost} segments are unreadable: bring the missing bricks back online (see `dwd what-if lose`, "
+            "`dwd fsck`)"
+        )
+        yield Symptom(health.SEGMENTS_LOST, _HEALING, text, healing.lost)
+    if healing.zero_margin:
+        text = f"{healing.zero_margin} segments have no redundancy left: one more brick failure will cause data loss"
+        yield Symptom(health.ZERO_MARGIN, _HEALING, text, healing.zero_margin)
+    mended = healing.degraded - healing.lost  # unreadable segments cannot be healed
+    if mended > 0:
+        waiting = (
+            f"; {healing.waiting} shards have no brick to be rebuilt on: add or replace a brick"
+            if healing.waiting
+            else ""
+        )
+        text = f"{mended} segments are degraded and are being healed{waiting}"
+        yield Symptom(health.DEGRADED, _HEALING, text, mended)
+    if healing.damaged:
+        why = f": {healing.problem}" if healing.problem else ""
+        text = f"{healing.damaged} segments have damaged shards that are not yet repaired{why}"
+        yield Symptom(health.DAMAGED, _HEALING, text, healing.damaged)
+    if healing.at_fallback:
+        text = (
+            f"{healing.at_fallback} segments have weaker protection than configured because there are too few bricks: "
+            "add bricks"
+        )
+        yield Symptom(health.AT_FALLBACK, _HEALING, text, healing.at_fallback)
+
+
+def conversion_symptoms(conversions: Iterable[ConversionProgress]) -> Iterator[Symptom]:
+    """Yield a symptom for each stalled conversion."""
+    for one in conversions:
+        if one.problem:
+            text = f"the conversion of {one.path} is stalled: {one.problem}"
+            unnamed = f"a conversion is stalled: {one.problem}"
+            yield Symptom(health.CONVERSION_WAITS, one.path, text, unnamed=unnamed)
+
+
+def room_symptoms(room: Room, used: int, forecast: Forecast, metadata_floor: int) -> Iterator[Symptom]:
+    """Yield symptoms for space that has run out or soon will. `used` is in bytes of file data."""
+    left = room.available / max(1, used + room.available)
+    if room.available <= 0:
+        yield Symptom(health.VOLUME_FULL, "volume", "the bricks have no free space for file data")
+    elif left < NEARLY_FULL:
+        yield Symptom(health.VOLUME_FILLS, "volume", f"only {left:.1%} of the volume's capacity is free")
+    elif forecast.full_in is not None and forecast.full_in < _FULL_S_LEAST and forecast.over >= _WATCHED_S_LEAST:
+        hours, days = forecast.over / 3600, forecast.full_in / 86400
+        text = f"at the growth rate of the last {hours:.0f} h, the volume will be full in {days:.1f} days"
+        yield Symptom(health.VOLUME_FILLS, "volume", text)
+    if room.metadata_free < metadata_floor:
+        text = (
+            f"the data directory's device has only {room.metadata_free} bytes free, which are reserved for deleting "
+            "files"
+        )
+        yield Symptom(health.METADATA_FULL, "data folder", text)
+
+
+def lost_mirror_symptoms(problems: Iterable[str]) -> Iterator[Symptom]:
+    """Return a symptom for each problem with a possible or configured metadata mirror."""
+    return (Symptom(health.METADATA_MIRRORS, "metadata", text) for text in problems)
+
+
+def shown_mirrors(mirrors: MirrorCount, *, alone: bool) -> str:
+    """Describe the number of metadata mirrors and, if some are missing, the reason."""
+    said = f"{mirrors.counting} of {mirrors.wanted}"
+    if mirrors.counting >= mirrors.wanted:
+        return said
+    if not alone:
+        return f"{said}: in a cluster the other nodes hold copies of the metadata"
+    if mirrors.forced or mirrors.devices is None or mirrors.devices >= mirrors.wanted:
+        return f"{said}: the rest will be created as soon as bricks can hold them"
+    if not mirrors.devices:
+        return f"{said}: all bricks are on the same device as the data directory"
+    return f"{said}: too few devices (only {mirrors.devices} with bricks, apart from the data directory's)"
+
+
+def few_mirror_symptoms(mirrors: MirrorCount, *, alone: bool) -> Iterator[Symptom]:
+    """Yield a symptom if a standalone node has several devices but too few for its metadata mirrors.
+
+    An operator with several devices expects to survive their loss; one with a single device does not.
+    """
+    if alone and not mirrors.forced and mirrors.devices and max(mirrors.devices, mirrors.counting) < mirrors.wanted:
+        remedy = f"add a brick on another device, or accept this by setting metadata_mirrors = {mirrors.devices}"
+        text = f"metadata mirrors: {shown_mirrors(mirrors, alone=alone)}; {remedy}"
+        yield Symptom(health.METADATA_MIRRORS, "devices", text)
+
+
+def scrub_symptoms(scrub: ScrubStatus) -> Iterator[Symptom]:
+    """Yield a symptom if the scrub will miss its deadline."""
+    if scrub.started and scrub.margin_s < 0:
+        text = f"at the current rate the scrub will finish {-scrub.margin_s / 3600:.1f} h after its deadline"
+        yield Symptom(health.SCRUB_LATE, "scrub", text)

@@ -1,0 +1,1 @@
+"""TLS streams, listeners and peer connections."""

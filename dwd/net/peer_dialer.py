@@ -1,0 +1,136 @@
+"""Outgoing connections to other daemons: TCP connect, TLS handshake and protocol handshake."""
+
+import os
+import socket
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.codec.frame import FrameReader, encode_header
+from dwd.model.cluster import parse_address
+from dwd.model.errors import BadConfig, BadRequest, Unreachable
+from dwd.model.ids import NodeId
+from dwd.model.units import KIB
+from dwd.net.tls_stream import TlsStream
+from dwd.security.pki.credentials import Credentials, trust_error
+from dwd.wire.failures import revived
+from dwd.wire.peer_messages import (
+    PEER_PROTOCOL_LEAST,
+    PEER_PROTOCOL_MOST,
+    PeerFailed,
+    PeerHello,
+    PeerWelcome,
+    Purpose,
+    decode_peer_reply,
+    encode_peer,
+)
+
+CONNECT_S_MAX: Final = 2.0  # short, to notice a restored route quickly: TCP's own retries back off
+DIAL_S_MAX: Final = 5.0  # for the connection and both handshakes together
+_ANSWER_BYTES_MAX: Final = 16 * KIB
+
+
+@attrs.frozen
+class Whom:
+    """The node to connect to, and its address."""
+
+    node: NodeId
+    address: str
+
+    def __str__(self) -> str:
+        """Describe the peer for messages. The node ID is 0 when any node of a remote region will do."""
+        return f"node {self.node} at {self.address}" if self.node else f"the node at {self.address}"
+
+
+async def dial(whom: Whom, credentials: Credentials, purpose: Purpose) -> TlsStream:
+    """Connect to a peer and return the stream once both handshakes are complete.
+
+    Raises:
+        Unreachable: the connection failed or timed out.
+        NotTrusted: the peer is not the expected node.
+        Refusal, Fault: an error from the peer, such as NotAMember or ProtocolMismatch.
+    """
+    where = str(whom)
+    try:
+        with trio.fail_after(DIAL_S_MAX):
+            stream = _wrapped(await _connected(whom, where), credentials, where, whom.node)
+            try:
+                await stream.secure()
+                stream.protocol = await _greet(stream, credentials, purpose)
+            except BaseException:
+                stream.close()
+                raise
+    except trio.TooSlowError as error:
+        raise Unreachable(f"{where} did not respond within {DIAL_S_MAX:.0f} s") from error
+    return stream
+
+
+def hello(credentials: Credentials, purpose: Purpose) -> PeerHello:
+    """Build the handshake message that this node sends first."""
+    return PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose)
+
+
+def check_welcome(body: bytes) -> int:
+    """Decode the handshake reply and return the negotiated protocol version.
+
+    Raises the peer's error if it refused the connection, or BadRequest if the reply is invalid.
+    """
+    answer = decode_peer_reply(body)
+    if isinstance(answer, PeerFailed):
+        raise revived(answer)
+    if not isinstance(answer, PeerWelcome):
+        raise BadRequest(f"{type(answer).__name__} is not a valid handshake reply")
+    return answer.protocol
+
+
+async def _connected(whom: Whom, where: str) -> socket.socket:
+    try:
+        address = parse_address(whom.address)
+        with trio.fail_after(CONNECT_S_MAX):
+            found = await trio.open_tcp_stream(address.host, address.port)
+    except trio.TooSlowError as error:
+        raise Unreachable(f"{where}: the connection timed out after {CONNECT_S_MAX:.0f} s") from error
+    except OSError as error:
+        raise Unreachable(f"{where}: {_reason(error)}") from error
+    except BadConfig as error:  # an invalid address that an older version accepted
+        raise Unreachable(f"{where}: {error}") from error
+    return socket.socket(fileno=found.socket.detach())
+
+
+def _wrapped(connection: socket.socket, credentials: Credentials, where: str, node: NodeId) -> TlsStream:
+    try:
+        return TlsStream(connection, credentials, where, node)
+    except OSError as error:
+        connection.close()
+        raise Unreachable(f"{where}: {error.strerror}") from error
+
+
+def _reason(error: OSError) -> str:
+    """Return the OS error text for the last address tried, unwrapping trio's exception groups."""
+    cause: BaseException | None = error
+    while isinstance(cause, BaseExceptionGroup) or (isinstance(cause, OSError) and cause.strerror is None):
+        cause = cause.exceptions[-1] if isinstance(cause, BaseExceptionGroup) else cause.__cause__
+    if not isinstance(cause, OSError):
+        return str(error)
+    if isinstance(cause, socket.gaierror) or cause.errno is None:
+        return str(cause.strerror or cause)
+    return os.strerror(cause.errno)  # trio's message would repeat the address
+
+
+async def _greet(stream: TlsStream, credentials: Credentials, purpose: Purpose) -> int:
+    body = encode_peer(hello(credentials, purpose))
+    reader = FrameReader(body_max=_ANSWER_BYTES_MAX, payload_max=0)
+    try:
+        stream.put(encode_header(0, len(body), 0) + body)
+        stream.flush()
+        while True:
+            count = await stream.receive_into(reader.space())
+            if not count:
+                raise Unreachable(f"{stream.remote} closed the connection")
+            answers = reader.received(count)
+            if answers:
+                return check_welcome(answers[0].body)
+    except OSError as error:
+        distrust = trust_error(stream.remote, error, credentials.server_name)
+        raise distrust or Unreachable(f"{stream.remote}: {error.strerror}") from error

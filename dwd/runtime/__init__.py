@@ -1,0 +1,1 @@
+"""Timeouts, scheduling and span collection on trio."""

@@ -1,0 +1,79 @@
+"""Record of recent delays in this process, which `dwfs why-slow` uses to find the slow component.
+
+A process is one node, so there is a single global instance. Delays shorter than DELAY_S_MIN are ignored, and the last
+DELAYS_MAX are kept for each place. Delays still in progress are reported too, so that a hung disk can be identified.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from time import monotonic
+from types import TracebackType
+from typing import Final, Self
+
+from dwd.wire.admin.delays import PLACES, Delay, Place
+
+DELAY_S_MIN: Final = 0.005
+DELAYS_MAX: Final = 2048  # per place, about 0.3 MiB; the oldest are dropped
+
+
+class Delays:
+    """A thread-safe record of delays. Times are on the system-wide monotonic clock."""
+
+    def __init__(self) -> None:
+        self._ended: Final[dict[Place, deque[Delay]]] = {place: deque(maxlen=DELAYS_MAX) for place in PLACES}
+        self._lasting: dict[Delaying, float] = {}
+
+    def note(self, place: Place, seconds: float, subject: str = "") -> None:
+        """Record a delay of `seconds` that ends now."""
+        if seconds >= DELAY_S_MIN:
+            self._ended[place].append(Delay(place=place, subject=subject, ended=monotonic(), seconds=seconds))
+
+    def during(self, place: Place, subject: str = "") -> "Delaying":
+        """Return a context manager that records the duration of its block as a delay."""
+        return Delaying(self, place, subject)
+
+    def since(self, moment: float) -> Sequence[Delay]:
+        """Return the delays that ended after `moment`, oldest first for each place, and those in progress."""
+        now = monotonic()
+        ended = [delay for kept in self._ended.values() for delay in kept.copy() if delay.ended > moment]
+        lasting = (
+            Delay(place=one.place, subject=one.subject, ended=now, seconds=now - began)
+            for one, began in self._lasting.copy().items()
+        )
+        return (*ended, *(delay for delay in lasting if delay.seconds >= DELAY_S_MIN))
+
+    @property
+    def complete_since(self) -> float:
+        """The time after which the record is complete. Earlier delays may have been dropped."""
+        return max((kept[0].ended for kept in self._ended.values() if len(kept) == DELAYS_MAX), default=0.0)
+
+    def begin(self, one: "Delaying") -> None:
+        """Mark a delay as in progress."""
+        self._lasting[one] = monotonic()
+
+    def end(self, one: "Delaying") -> None:
+        """Mark a delay as finished and record it."""
+        self.note(one.place, monotonic() - self._lasting.pop(one), one.subject)
+
+
+class Delaying:
+    """A context manager that times a wait for a disk or another node. Its overhead is about 1 µs."""
+
+    __slots__ = ("_delays", "place", "subject")
+
+    def __init__(self, delays: Delays, place: Place, subject: str) -> None:
+        self._delays = delays
+        self.place: Final[Place] = place
+        self.subject: Final = subject
+
+    def __enter__(self) -> Self:
+        self._delays.begin(self)
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._delays.end(self)
+
+
+DELAYS: Final = Delays()

@@ -1,0 +1,179 @@
+"""Buffering and export of the spans of a node and its mounts.
+
+At most SPANS_MAX spans are buffered; further ones are dropped and counted. A slow or unavailable collector therefore
+loses spans but never delays an operation. A batch that fails to export is retried with exponential backoff.
+"""
+
+import logging
+import os
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model.errors import DwError, Fault
+from dwd.model.trace import SPAN_BYTES, TRACE, Active, Span, SpanKind, Stretch, derived_context, span_of, trace_of
+from dwd.ports import WallClock
+from dwd.wire.messages import TracingWanted
+from dwd.wire.otlp import encode_spans
+
+SPANS_MAX: Final = 4096
+BATCH_MAX: Final = 512
+_GATHER_S: Final = 1.0  # between two batches
+_AGAIN_MOST_S: Final = 30.0
+_MOUNT, _DAEMON = "dwfs", "dwd"
+
+log = logging.getLogger("dwd.runtime")
+
+Send = Callable[[bytes], Awaitable[None]]
+
+
+@attrs.frozen
+class _Held:
+    service: str
+    instance: str
+    span: Span
+
+
+@attrs.define(eq=False)
+class Tracing:
+    """A node's implementation of the `Sink` port. Tracing is disabled if `wanted` is None."""
+
+    clock: WallClock
+    wanted: TracingWanted | None
+    instance: str  # identifies the node
+    exported: int = attrs.field(default=0, init=False)
+    dropped: int = attrs.field(default=0, init=False)
+    failed: int = attrs.field(default=0, init=False)  # failed export attempts
+    _is_failing: bool = attrs.field(default=False, init=False)
+    _held: deque[_Held] = attrs.field(factory=deque, init=False)
+    _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
+
+    @property
+    def is_on(self) -> bool:
+        """Whether tracing is enabled."""
+        return self.wanted is not None
+
+    @property
+    def slow_s(self) -> float:
+        """The duration in seconds from which a request is recorded even if it was not sampled."""
+        return float("inf") if self.wanted is None else self.wanted.slow_s
+
+    # -- The Sink port --
+
+    def now_ns(self) -> int:
+        """Return the wall-clock time in nanoseconds."""
+        return self.clock.now_ns()
+
+    def new_id(self) -> bytes:
+        """Return a new span id."""
+        return os.urandom(SPAN_BYTES)
+
+    def record(self, span: Span) -> None:
+        """Buffer a span of this node."""
+        self._hold(_Held(_DAEMON, self.instance, span))
+
+    # -- Requests from other processes --
+
+    def told(self, label: str, spans: Sequence[Span], dropped: int) -> None:
+        """Buffer the spans reported by a mount."""
+        with self._lock:
+            self.dropped += dropped
+        for span in spans:
+            self._hold(_Held(_MOUNT, label, span))
+
+    def begin(self, context: bytes) -> Active:
+        """Start a span for another process's request, in the trace given by its context."""
+        return Active(trace_of(context), self.new_id(), self)
+
+    def end(self, active: Active, parent: bytes, name: str, took_s: float, failure: str) -> None:
+        """Finish a span started by begin() and buffer it."""
+        now = self.now_ns()
+        begun = now - round(took_s * 1e9)
+        self.record(Span(active.trace, active.id, parent, name, SpanKind.SERVER, begun, now, failure))
+
+    def serving(self, name: str, context: bytes) -> AbstractContextManager[object]:
+        """Return a context manager that traces a request from another node, unless `context` is empty."""
+        if not context or not self.is_on:
+            return nullcontext()
+        return self._served(name, context)
+
+    @contextmanager
+    def _served(self, name: str, context: bytes) -> Iterator[None]:
+        token = TRACE.set(Active(trace_of(context), span_of(context), self))
+        try:
+            with Stretch(name, SpanKind.SERVER):
+                yield
+        finally:
+            TRACE.reset(token)
+
+    def late(self, session: bytes, correlation: int, name: str, took_s: float, failure: str) -> None:
+        """Record a span for a mount request that was not sampled but was slow or failed."""
+        context = derived_context(session, correlation)
+        self.end(Active(trace_of(context), self.new_id(), self), span_of(context), name, took_s, failure)
+
+    # -- Export --
+
+    async def run(self, send: Send) -> None:
+        """Export spans until cancelled. `send` raises a Fault if a retry may help, and a Refusal otherwise."""
+        pause_s = _GATHER_S
+        while True:
+            await trio.sleep(pause_s)
+            pause_s = _GATHER_S if await self._give(send) else min(_AGAIN_MOST_S, 2 * pause_s)
+
+    async def _give(self, send: Send) -> bool:
+        """Export all buffered spans. Return False if the collector is unavailable."""
+        while batch := self._batch():
+            try:
+                await send(encode_spans(_by_resource(batch)))
+            except Fault as fault:
+                self._note_failure("the trace collector is unavailable; buffering spans and retrying: %s", fault)
+                return False
+            except DwError as refusal:  # permanent failure
+                self._note_failure("the trace collector rejected spans; dropping them: %s", refusal)
+                self._forget(len(batch), taken=False)
+            else:
+                self._forget(len(batch), taken=True)
+                if self._is_failing:
+                    self._is_failing = False
+                    log.info("the trace collector is accepting spans again")
+        return True
+
+    def _note_failure(self, event: str, error: DwError) -> None:
+        """Count a failure, and log it only if the previous export succeeded."""
+        self.failed += 1
+        if not self._is_failing:
+            self._is_failing = True
+            log.warning(event, error)
+
+    def _batch(self) -> list[_Held]:
+        with self._lock:
+            return [self._held[index] for index in range(min(BATCH_MAX, len(self._held)))]
+
+    def _forget(self, count: int, *, taken: bool) -> None:
+        with self._lock:
+            for _ in range(count):
+                self._held.popleft()
+            self.exported += count if taken else 0
+            self.dropped += 0 if taken else count
+
+    def _hold(self, held: _Held) -> None:
+        with self._lock:
+            if len(self._held) < SPANS_MAX:
+                self._held.append(held)
+            else:
+                self.dropped += 1
+
+
+def _by_resource(batch: Sequence[_Held]) -> list[tuple[Mapping[str, str], list[Span]]]:
+    groups: dict[tuple[str, str], list[Span]] = {}
+    for held in batch:
+        groups.setdefault((held.service, held.instance), []).append(held.span)
+    return [
+        ({"service.name": service, "service.instance.id": instance}, spans)
+        for (service, instance), spans in groups.items()
+    ]

@@ -1,0 +1,1 @@
+"""Authentication of nodes and clients."""

@@ -1,0 +1,1 @@
+"""The certificate authority, certificates and their files."""

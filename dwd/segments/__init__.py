@@ -1,0 +1,1 @@
+"""Erasure-coded reads, writes and rebuilds of segments."""

@@ -1,0 +1,154 @@
+"""Diagnosis of a segment from its recorded shard locations and the condition of those bricks.
+
+An offline brick is expected back within a grace period. Its shards count as missing when ranking urgency, but are not
+rebuilt. A shard absent from an online brick's inventory is only suspect and must be checked first, because the
+inventory may be out of date.
+"""
+
+from collections.abc import Iterable, Mapping
+from enum import Enum
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.inventory import Census
+from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
+from dwd.model.segment import Segment
+from dwd.model.topology import Standing
+from dwd.placement.rendezvous import Candidate
+from dwd.statemachine.schema.records import BrickRecord
+
+LEAVING: Final = 1_000  # urgency of a complete segment on an ejected brick: after all degraded ones
+FALLBACK: Final = 2_000  # urgency of a complete segment with weaker protection than wanted
+
+
+class Whereabouts(Enum):
+    """The availability of a shard, as implied by its brick."""
+
+    HERE = "here"
+    AWAY = "away"  # offline, but expected back
+    GONE = "gone"  # removed, or offline for too long
+    LEAVING = "leaving"  # readable, but on an ejected brick
+
+
+@attrs.frozen
+class Diagnosis:
+    """The defects of one segment."""
+
+    segment: Segment
+    gone: frozenset[ShardIndex] = frozenset()
+    away: frozenset[ShardIndex] = frozenset()
+    suspects: frozenset[ShardIndex] = frozenset()  # probably missing from an online brick
+    leaving: frozenset[ShardIndex] = frozenset()
+
+    @property
+    def margin(self) -> int:
+        """The number of further shards that can be lost; negative if the segment is unreadable."""
+        return self.segment.protection.m - len(self.gone) - len(self.away) - len(self.suspects)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the segment is known to be unreadable at present."""
+        return self.margin < 0 and not self.suspects
+
+    @property
+    def urgency(self) -> int:
+        """The healing priority; lower values go first."""
+        if self.gone or self.suspects:
+            return max(0, self.margin)
+        return LEAVING if self.leaving else FALLBACK
+
+    @property
+    def is_degraded(self) -> bool:
+        """Whether any shard is missing, offline or suspect."""
+        return bool(self.gone or self.away or self.suspects)
+
+    @property
+    def needs_work(self) -> bool:
+        """Whether healing can improve the segment, given a target brick."""
+        at_fallback = self.segment.wanted is not None and not self.away
+        return not self.is_lost and bool(self.gone or self.suspects or self.leaving or at_fallback)
+
+    @property
+    def bad(self) -> frozenset[ShardIndex]:
+        """The shards to rebuild. Intact ones are included only while the rest suffice to read the segment."""
+        worse = self.gone | self.suspects
+        spare = max(0, self.segment.protection.m - len(worse) - len(self.away))
+        return worse | frozenset(sorted(self.leaving)[:spare])
+
+
+class Diagnostician:
+    """A classifier of segments based on the current state of the bricks."""
+
+    def __init__(self, bricks: Bricks, grace_s: float) -> None:
+        self._bricks = bricks
+        self._grace_s = grace_s
+        self.censuses: dict[BrickId, Census] = {}  # inventories of bricks to compare with the records
+
+    def whereabouts(self) -> Mapping[BrickId, Whereabouts]:
+        """Return the availability of every known brick. An unknown brick counts as gone."""
+        now = trio.current_time()
+        return {number: self._where(number, record, now) for number, record in self._bricks.records().items()}
+
+    def _where(self, number: BrickId, record: BrickRecord, now: float) -> Whereabouts:
+        if self._bricks.find(number) is not None:
+            return Whereabouts.LEAVING if record.standing is Standing.EJECTED else Whereabouts.HERE
+        expected = record.standing is Standing.ACTIVE and now - self._bricks.condition(number).since < self._grace_s
+        return Whereabouts.AWAY if expected else Whereabouts.GONE
+
+    def next_grace_s(self) -> float:
+        """Return the seconds until the next offline brick's grace period ends, or infinity."""
+        now = trio.current_time()
+        ends = [
+            self._bricks.condition(number).since + self._grace_s - now
+            for number, where in self.whereabouts().items()
+            if where is Whereabouts.AWAY
+        ]
+        return min(ends, default=float("inf"))
+
+    def diagnose(self, segment: Segment, whereabouts: Mapping[BrickId, Whereabouts]) -> Diagnosis | None:
+        """Return the segment's diagnosis, or None if it is healthy."""
+        places = [whereabouts.get(brick, Whereabouts.GONE) for brick in segment.bricks]
+        suspects = self.suspects(segment) if self.censuses else frozenset()
+        if segment.wanted is None and not suspects and places.count(Whereabouts.HERE) == len(places):
+            return None
+
+        def those(where: Whereabouts) -> frozenset[ShardIndex]:
+            found = (ShardIndex(index) for index, place in enumerate(places) if place is where)
+            return frozenset(index for index in found if index not in suspects)
+
+        return Diagnosis(
+            segment,
+            gone=those(Whereabouts.GONE),
+            away=those(Whereabouts.AWAY),
+            suspects=suspects,
+            leaving=those(Whereabouts.LEAVING),
+        )
+
+    def suspects(self, segment: Segment) -> frozenset[ShardIndex]:
+        """Return the shards absent from the inventories of online bricks. Safe to call from any thread."""
+        return frozenset(
+            ShardIndex(index)
+            for index, brick in enumerate(segment.bricks)
+            if (census := self.censuses.get(brick)) is not None
+            and self._bricks.find(brick) is not None
+            and census.misses(segment.id, ShardIndex(index))
+        )
+
+    def found(self, segment: SegmentId, shards: Iterable[tuple[ShardIndex, BrickId]]) -> None:
+        """Record that these shards exist, correcting the inventories."""
+        for index, brick in shards:
+            if brick in self.censuses:
+                self.censuses[brick].add(segment, index)
+
+
+def candidates(bricks: Bricks, *, within_reserve: bool) -> list[Candidate]:
+    """Return every known brick as a placement candidate, with weight 0 if it is not writable."""
+    weights = {candidate.brick: candidate.weight for candidate in bricks.writable(within_reserve=within_reserve)}
+    return [
+        Candidate(number, weights.get(number, 0.0), bricks.domain(number))
+        for number in bricks.records()
+        if number != NO_BRICK
+    ]

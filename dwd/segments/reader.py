@@ -1,0 +1,386 @@
+"""Segment reads, from the shard that holds the range or by reconstruction from any k others.
+
+Only verified data is returned. If a shard is much slower than its peers, it is reconstructed concurrently and the first
+result wins. Near shards are preferred to far ones (see `dwd.placement.locality`). Every damaged or missing shard is
+reported.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from time import perf_counter
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.calls import UNREADABLE, BrickCalls, ShardRead
+from dwd.bricks.reprobe import seek
+from dwd.codec.buffer_pool import Buffer, joined
+from dwd.ec.layout import ShardRange, shard_ranges
+from dwd.ec.reed_solomon import Codec
+from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost, ShardMissing
+from dwd.model.ids import SegmentId, ShardIndex
+from dwd.model.segment import Segment
+from dwd.placement.locality import Reach, nearest_copy, nearest_first
+from dwd.ports import Brick
+from dwd.runtime.pausable_timeout import allowing
+from dwd.segments.counters import SegmentStatistics
+from dwd.segments.hedging import Hedging
+from dwd.segments.partial_reconstruction import Problems, in_halves
+from dwd.segments.reconstruction_cache import ComputedShards
+
+_ANSWER_S_MAX: Final = 5.0  # brick timeout when no hedge is possible
+_INLINE_BYTES_MAX: Final = 32 * 1024  # decoding a range this small is cheaper than a thread handoff
+
+OnDamage = Callable[[SegmentId, ShardIndex], None]
+
+
+@attrs.frozen
+class _Source:
+    """A readable shard and the brick that holds it."""
+
+    index: ShardIndex
+    brick: Brick
+
+
+class SegmentReader:
+    """The segment reader of a volume."""
+
+    def __init__(self, bricks: Bricks, calls: BrickCalls, counters: SegmentStatistics, on_damage: OnDamage) -> None:
+        self._bricks = bricks
+        self._online = bricks.online()
+        self._calls = calls
+        self._counters = counters
+        self._on_damage = on_damage
+        self._hedging = Hedging()
+        self._computed = ComputedShards()
+        self._computing: dict[SegmentId, trio.Event] = {}
+
+    def read_nowait(self, segment: Segment, at: int, length: int) -> Buffer | None:
+        """Return bytes [at, at+length) if they are in memory and intact; otherwise None, and `read` is needed."""
+        pieces: list[Buffer] = []
+        for asked in shard_ranges(at, length, segment.protection.shard_length(segment.length)):
+            part = self._nearest(segment, asked)
+            brick = self._online.get(segment.bricks[part.index])
+            try:
+                piece = self._computed.find(segment.id, part) if self._computed.any else None
+                if piece is None and brick is not None:
+                    piece = brick.read(segment.id, part.index, part.offset, part.length, wait=False)
+            except UNREADABLE:
+                return None
+            if piece is None:
+                return None
+            pieces.append(piece)
+        self._counters.reads += 1
+        self._counters.bytes_read += length
+        return joined(pieces)
+
+    async def read(self, segment: Segment, at: int, length: int) -> Buffer:
+        """Read and verify bytes [at, at+length) of a segment. Raises the same errors as `read_pieces`."""
+        return joined(await self.read_pieces(segment, at, length))
+
+    async def read_pieces(self, segment: Segment, at: int, length: int) -> list[Buffer]:
+        """Read and verify a range of a segment, returning one buffer per shard.
+
+        Raises:
+            SegmentLost: fewer than k shards are readable.
+        """
+        shard_length = segment.protection.shard_length(segment.length)
+        problems: Problems = []
+        pieces: list[Buffer] = []
+        for part in shard_ranges(at, length, shard_length):
+            away = [number for number in segment.bricks if number not in self._online]
+            piece = await self._read_part(segment, part, problems)
+            if piece is None:
+                await seek(self._bricks, away)
+                if any(number in self._online for number in away):
+                    piece = await self._read_part(segment, part, problems)
+            if piece is None:
+                piece = await self._salvage(segment, part, problems)
+            if piece is None:
+                raise lost(segment, problems)
+            pieces.append(piece)
+        self._counters.reads += 1
+        self._counters.bytes_read += length
+        return pieces
+
+    async def is_readable(self, segment: Segment) -> bool:
+        """Return whether k shards are intact at every offset, even if fewer than k are entirely intact."""
+        problems: Problems = []
+        for index in range(segment.protection.width):
+            part = ShardRange(ShardIndex(index), 0, segment.protection.shard_length(segment.length))
+            if not (await self._from_bricks(segment, part, problems) or await self._salvage(segment, part, problems)):
+                return False
+        return True
+
+    async def _from_bricks(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
+        """Read a range from its shard or reconstruct it, bypassing the cache of reconstructed shards."""
+        brick = self._bricks.find(segment.bricks[part.index])
+        piece = None if brick is None else await self.try_shard(segment, part, brick, problems)
+        if piece is not None:
+            return piece
+        found = await self.compute(segment, [part.index], part.offset, part.length, problems)
+        return None if found is None else found[part.index]
+
+    async def _salvage(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
+        """Recover piecewise a range that could not be read in one piece."""
+        pieces: list[Buffer] | None = await in_halves(
+            segment,
+            range(part.offset, part.offset + part.length),
+            lambda span: self._from_bricks(segment, ShardRange(part.index, span.start, len(span)), problems),
+            problems,
+        )
+        return None if pieces is None else joined(pieces)
+
+    def _nearest(self, segment: Segment, part: ShardRange) -> ShardRange:
+        """Redirect a range to the nearest copy if the segment is replicated."""
+        if segment.protection.k > 1 or len(segment.bricks) == 1:
+            return part
+        index = nearest_copy(segment.protection, part.index, self._reaches(segment))
+        return part if index == part.index else attrs.evolve(part, index=index)
+
+    def _reaches(self, segment: Segment) -> list[Reach]:
+        bricks = self._bricks
+        return [
+            Reach(ShardIndex(index), number in self._online, bricks.doubtful(number), bricks.distance(number))
+            for index, number in enumerate(segment.bricks)
+        ]
+
+    async def _read_part(self, segment: Segment, asked: ShardRange, problems: Problems) -> Buffer | None:
+        part = self._nearest(segment, asked)
+        number = segment.bricks[part.index]
+        kept = self._computed.find(segment.id, part)
+        if kept is not None:
+            return kept
+        brick = self._bricks.find(number)
+        if brick is not None and not self._bricks.doubtful(number):
+            return await self._read_hedged(segment, part, brick, problems)
+        computed = await self._compute_streamed(segment, part, problems)
+        if computed is None and brick is not None:
+            return await self.try_shard(segment, part, brick, problems)
+        return computed
+
+    # -- Direct reads --------------------------------------------------------------------------------------------------
+
+    async def _read_hedged(self, segment: Segment, part: ShardRange, brick: Brick, problems: Problems) -> Buffer | None:
+        """Read from the brick, and reconstruct if it fails or is slow. The first result wins."""
+        asked = ShardRead(brick, segment.id, part)
+        self._hedging.note(brick.id, await self._calls.ask(asked, self._hedging.bound_s))
+        if not asked.ended:
+            return await self._hedge(segment, asked, problems)
+        if asked.failure is not None:
+            problems.append(asked.failure)
+            await self.report(segment.id, part.index, brick, asked.failure)
+            return await self._compute_streamed(segment, part, problems)
+        return asked.found
+
+    async def _hedge(self, segment: Segment, asked: ShardRead, problems: Problems) -> Buffer | None:
+        """Race reconstruction against a slow read."""
+        part = asked.part
+        if not self._hedging.take():
+            async with allowing(_ANSWER_S_MAX):
+                await asked.answered.wait()
+        if asked.found is not None:
+            return asked.found
+        self._counters.hedges += 1
+        computed: Buffer | None = None
+        with trio.CancelScope() as race:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_cancel_when_found, asked, race)
+                computed = await self._compute_streamed(segment, part, problems)
+                if computed is None:
+                    async with allowing(_ANSWER_S_MAX):
+                        await asked.answered.wait()
+                race.cancel()
+        if asked.failure is not None:
+            problems.append(asked.failure)
+            await self.report(segment.id, part.index, asked.brick, asked.failure)
+        self._counters.hedges_won += computed is not None
+        return asked.found if computed is None else computed
+
+    async def try_shard(self, segment: Segment, part: ShardRange, brick: Brick, problems: Problems) -> Buffer | None:
+        """Read a range of one shard. On failure, add to `problems`, report the shard and return None."""
+        began = trio.current_time()
+        try:
+            return await self._calls.read(brick, segment.id, part.index, part.offset, part.length)
+        except UNREADABLE as fault:
+            problems.append(fault)
+            await self.report(segment.id, part.index, brick, fault)
+        finally:
+            self._hedging.note(brick.id, trio.current_time() - began)
+        return None
+
+    async def report(
+        self, segment: SegmentId, index: ShardIndex, brick: Brick, fault: CorruptShard | BrickFault | FormatTooNew
+    ) -> None:
+        """Report an unreadable shard to the healer, unless the whole brick is at fault."""
+        if isinstance(fault, CorruptShard):
+            self._counters.damaged += 1
+            self._on_damage(segment, index)
+        elif isinstance(fault, BrickFault) and await self._bricks.inspect(brick.id):
+            self._counters.missing += isinstance(fault, ShardMissing)
+            self._on_damage(segment, index)
+
+    # -- Reconstruction ------------------------------------------------------------------------------------------------
+
+    async def _compute_streamed(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
+        """Reconstruct a shard range. For sequential reads, reconstruct all unavailable data shards at once."""
+        while (busy := self._computing.get(segment.id)) is not None:
+            await busy.wait()
+        kept = self._computed.find(segment.id, part)
+        if kept is not None:
+            return kept
+        if self._computed.is_streamed(segment.id, part):
+            self._computing[segment.id] = done = trio.Event()
+            try:
+                piece = await self._compute_whole(segment, part, problems)
+            finally:
+                del self._computing[segment.id]
+                done.set()
+            if piece is not None:
+                return piece
+        # A range may succeed where whole shards fail: corruption affects single blocks, and suspected bricks can still
+        # be read.
+        found = await self.compute(segment, [part.index], part.offset, part.length, problems)
+        return None if found is None else _cut(found[part.index], 0, part.length)
+
+    async def _compute_whole(self, segment: Segment, part: ShardRange, problems: Problems) -> Buffer | None:
+        protection = segment.protection
+        lacking = {
+            ShardIndex(index) for index in range(protection.k) if self._bricks.doubtful(segment.bricks[index])
+        } | {part.index}
+        length = protection.shard_length(segment.length)
+        both = await self._compute(segment, lacking, 0, length, problems)
+        if both is None:
+            return None
+        for index, body in both.items():
+            if index < protection.k:  # a sequential reader needs these too, and they are already verified
+                self._computed.keep(segment.id, index, body)
+        return _cut(both[part.index], part.offset, part.length)
+
+    async def compute(
+        self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: Problems
+    ) -> dict[ShardIndex, Buffer] | None:
+        """Reconstruct one range of the wanted shards from any k others; None if fewer are readable."""
+        both = await self._compute(segment, wanted, offset, length, problems)
+        return None if both is None else {index: both[index] for index in wanted}
+
+    async def _compute(
+        self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: Problems
+    ) -> dict[ShardIndex, Buffer] | None:
+        """Reconstruct like `compute`, but also return the source shards."""
+        computation = _Computation(segment, self._sources(segment, wanted, problems), wanted, offset, length)
+        await self._calls.compute(computation.from_memory)
+        if computation.found is None:
+            await self._gather(computation, problems)
+            if not computation.is_ready:
+                return None
+            if length <= _INLINE_BYTES_MAX:
+                computation.decode()
+            else:
+                await self._calls.compute(computation.decode)
+        self._counters.reconstructed += 1
+        self._counters.decoding_s += computation.decoding_s
+        return computation.found
+
+    def _sources(self, segment: Segment, without: Collection[ShardIndex], problems: Problems) -> list[_Source]:
+        """Return the readable shards: healthy bricks first, then near ones, and data before parity."""
+        sources = []
+        for reach in nearest_first(self._reaches(segment)):
+            number = segment.bricks[reach.index]
+            brick = self._bricks.find(number)
+            if brick is None:
+                problems.append(BrickFault(f"shard {reach.index} is on brick {number}, which is offline"))
+            elif reach.index not in without:
+                sources.append(_Source(reach.index, brick))
+        return sources
+
+    async def _gather(self, computation: "_Computation", problems: Problems) -> None:
+        """Read shards concurrently until k are available or no source is left."""
+        sources, available = computation.sources, computation.available
+        need = computation.segment.protection.k
+        waiting = iter([source for source in sources if source.index not in available])
+        asking = need - len(available)
+        async with trio.open_nursery() as nursery:
+
+            async def ask_until_found() -> None:
+                nonlocal asking
+                for source in waiting:
+                    part = ShardRange(source.index, computation.offset, computation.length)
+                    piece = await self.try_shard(computation.segment, part, source.brick, problems)
+                    if piece is not None:
+                        available[source.index] = piece
+                        break
+                asking -= 1
+                if computation.is_ready or not asking:
+                    nursery.cancel_scope.cancel()
+
+            async def ask_more_when_late() -> None:
+                nonlocal asking
+                await trio.sleep(self._hedging.bound_s)
+                for _ in range(len(sources) - need):
+                    asking += 1
+                    nursery.start_soon(ask_until_found)
+
+            for _ in range(asking):
+                nursery.start_soon(ask_until_found)
+            nursery.start_soon(ask_more_when_late)
+
+
+async def _cancel_when_found(asked: ShardRead, race: trio.CancelScope) -> None:
+    await asked.answered.wait()
+    if asked.found is not None:
+        race.cancel()
+
+
+class _Computation:
+    """The reconstruction of one shard range from other shards, partly in threads."""
+
+    def __init__(
+        self, segment: Segment, sources: Sequence[_Source], wanted: Collection[ShardIndex], offset: int, length: int
+    ) -> None:
+        self.segment = segment
+        self.sources = sources
+        self.offset = offset
+        self.length = length
+        self.available: dict[ShardIndex, Buffer] = {}
+        self.found: dict[ShardIndex, Buffer] | None = None  # the result and its sources, once decoded
+        self.decoding_s = 0.0
+        self._wanted = sorted(wanted)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether k shards are available."""
+        return len(self.available) >= self.segment.protection.k
+
+    def from_memory(self) -> None:
+        """Read the sources that need no disk I/O, and decode if they suffice. Runs in a thread."""
+        for source in self.sources[: self.segment.protection.k]:
+            with suppress(*UNREADABLE):
+                piece = source.brick.read(self.segment.id, source.index, self.offset, self.length, wait=False)
+                if piece is not None:
+                    self.available[source.index] = piece
+        if self.is_ready:
+            self.decode()
+
+    def decode(self) -> None:
+        """Reconstruct the wanted shards from the available ones."""
+        begun = perf_counter()
+        codec = Codec(self.segment.protection)
+        self.found = self.available | codec.reconstruct(self.available, self._wanted, self.length)
+        self.decoding_s = perf_counter() - begun
+
+
+def _cut(body: Buffer, offset: int, length: int) -> Buffer:
+    """Return a view of a range of the buffer."""
+    return memoryview(body)[offset : offset + length]
+
+
+def lost(segment: Segment, problems: Problems) -> SegmentLost:
+    """Return the error to raise when too few shards are readable."""
+    why = "; ".join(dict.fromkeys(map(str, problems)))
+    return SegmentLost(
+        f"segment {segment.id:016x}: fewer than the {segment.protection.k} required shards are readable ({why}); "
+        "bring a missing brick back, or restore the files from a backup"
+    )

@@ -1,0 +1,85 @@
+"""Sequential rebuild of the shards of several segments in one thread.
+
+Thread handoffs cost more than reading, reconstructing and writing a segment, so routine rebuilds are batched. A segment
+with any problem is skipped and the rest continue. If the thread hangs on a brick, it is abandoned along with the work
+it has not started.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import attrs
+
+from dwd.bricks.calls import BrickCalls, ShardWrite
+from dwd.codec.buffer_pool import REBUILT
+from dwd.model.ids import BrickId, SegmentId, ShardIndex
+from dwd.model.segment import Segment
+from dwd.segments.shard_builder import ShardMaking
+
+
+@attrs.frozen
+class Rebuild:
+    """The shards of a segment to rebuild, and their target bricks."""
+
+    segment: Segment
+    targets: Mapping[ShardIndex, BrickId]
+
+    @property
+    def id(self) -> SegmentId:
+        """The segment id."""
+        return self.segment.id
+
+    @property
+    def bricks(self) -> tuple[BrickId, ...]:
+        """The segment's bricks after the rebuild."""
+        return tuple(self.targets.get(ShardIndex(i), brick) for i, brick in enumerate(self.segment.bricks))
+
+
+@attrs.frozen
+class QuickRebuild:
+    """One segment of a batch: how its shards are produced, and the write for each."""
+
+    rebuild: Rebuild
+    making: ShardMaking
+    writes: Mapping[ShardIndex, ShardWrite]
+
+    @property
+    def done(self) -> bool:
+        """Whether all its shards are durable on their targets."""
+        return all(write.stored for write in self.writes.values())
+
+
+class RebuildBatch:
+    """A single-use batch of rebuilds."""
+
+    def __init__(self, rebuilds: Sequence[QuickRebuild], calls: BrickCalls) -> None:
+        self._rebuilds = rebuilds
+        self._calls = calls
+        self._late = [{index: calls.when_late(write) for index, write in one.writes.items()} for one in rebuilds]
+        self._given_up = False
+
+    async def perform(self, patience_s: float) -> None:
+        """Run the batch, abandoning unfinished work after `patience_s`. Each rebuild holds its own result."""
+        try:
+            await self._calls.perform(self._perform, patience_s)
+        finally:
+            self._end()
+
+    def _perform(self) -> None:
+        """Rebuild the segments in order. Runs in the worker thread."""
+        scratch = REBUILT.take(max(one.making.scratch_bytes for one in self._rebuilds))
+        for one, late in zip(self._rebuilds, self._late, strict=True):
+            if self._given_up:
+                return
+            images = one.making.perform(scratch) or {}
+            for index, image in images.items():
+                one.writes[index].perform(image, late[index])
+        REBUILT.give_back(scratch)
+
+    def _end(self) -> None:
+        self._given_up = True
+        for one in self._rebuilds:
+            one.making.give_up()
+            for number, seconds in one.making.answers():
+                self._calls.note(number, seconds)
+            for write in one.writes.values():
+                self._calls.end(write)

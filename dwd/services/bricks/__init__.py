@@ -1,1 +1,0 @@
-"""Brick management: the set of open bricks, brick I/O, health tracking and ejection."""

@@ -1,1 +1,0 @@
-"""Cluster membership and trust: joining, removing nodes and CA rotation."""

@@ -1,1 +1,0 @@
-"""Services for mounts: sessions, file reads and writes, orphans and space accounting."""

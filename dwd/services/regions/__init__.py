@@ -1,1 +1,0 @@
-"""Geo-replication services: sharing one namespace with clusters in other regions."""

@@ -1,1 +1,0 @@
-"""Erasure-coded segment reads, writes and rebuilds across bricks."""

@@ -1,1 +1,0 @@
-"""Timeouts, scheduling helpers and latency measurement for trio tasks."""

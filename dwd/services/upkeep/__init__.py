@@ -1,1 +1,0 @@
-"""Background maintenance: healing, scrub, garbage collection, conversion, rebalancing and related reports."""

@@ -1,1 +1,0 @@
-"""Monitoring services of a node: health, metrics, traces and status."""

@@ -1,0 +1,217 @@
+"""Command dispatch for the state machine.
+
+apply() is total and deterministic: every command has one outcome, and the same log produces the same store, byte for
+byte. A refusal is an outcome too. It changes nothing except the session's record of that outcome (invariant N6) or of
+its fence.
+"""
+
+import errno
+import stat
+from typing import assert_never
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import ROOT, LogIndex
+from dwd.model.inode import Inode
+from dwd.model.invariants import invariant
+from dwd.statemachine.cluster import bricks, ca, epochs, nodes
+from dwd.statemachine.geo import (
+    merge,
+    outbox,
+    partial_resync,
+    pinned_segments,
+    realms,
+    regions,
+    replication,
+    resolution,
+    restore_shadowed,
+    resync_apply,
+    shipping,
+    stable_cut,
+    votes,
+)
+from dwd.statemachine.namespace import attributes, files, leases, policies, read_levels, sessions, tree
+from dwd.statemachine.schema import commands, merge_rows, region_commands
+from dwd.statemachine.schema.commands import Command, OfRegions, Operation
+from dwd.statemachine.schema.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
+from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+
+
+def _make_volume(state: State, op: commands.MakeVolume) -> Done:
+    """Create the root directory. A volume can be created only once."""
+    if state.exists:
+        raise NamespaceRefusal(errno.EEXIST)
+    state.volume.seed = op.seed
+    state.volume.created = state.time
+    state.volume.next_number = ROOT + 1
+    state.volume.inodes = 1
+    now = state.time
+    mode = stat.S_IFDIR | stat.S_IMODE(op.mode)
+    root = Inode(state.index, ROOT, mode, 2, op.uid, op.gid, now, now, now, parent=ROOT)
+    return Done((state.put_inode(root),))
+
+
+def apply(state: State, index: LogIndex, command: Command) -> Outcome:
+    """Apply the command at log position `index` to the state and return its outcome."""
+    state.begin(index, command.time, command.stamp, command.session)
+    if not command.session:
+        return _perform(state, command)
+    kept = sessions.recall(state, command)
+    if kept is not None:
+        return kept
+    hindrance = leases.hindrance(state, command)
+    if hindrance is leases.LEASED:
+        return leases.LEASED
+    outcome = hindrance or _perform(state, command)
+    leases.note_overtaking(state, command, outcome)
+    sessions.remember(state, command, outcome)
+    return outcome
+
+
+def _perform(state: State, command: Command) -> Outcome:
+    writes, clock = state.writes, state.volume.clock
+    try:
+        if state.volume.region:
+            done = shipping.perform(state, command.operation, _dispatch)
+        else:
+            done = _dispatch(state, command.operation)
+    except NamespaceRefusal as refusal:
+        invariant(state.writes == writes, "N6", command)
+        state.volume.clock = clock
+        return Refused(refusal.number)
+    if state.writes != writes or isinstance(command.operation, commands.OpenEpoch | commands.SetVolumeReadLevel):
+        state.put_volume()
+    else:
+        state.volume.clock = clock  # match the stored value: a restarted replica must continue from the same clock
+    return done
+
+
+def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR0911, PLR0912  # one line per command
+    match operation:
+        case commands.MakeNode():
+            return tree.make_node(state, operation)
+        case commands.StoreData():
+            return files.store_data(state, operation)
+        case commands.SetAttributes():
+            return attributes.set_attributes(state, operation)
+        case commands.Unlink():
+            return tree.unlink(state, operation)
+        case commands.Rename():
+            return tree.rename(state, operation)
+        case commands.Link():
+            return tree.link(state, operation)
+        case commands.RemoveDirectory():
+            return tree.remove_directory(state, operation)
+        case commands.SetXattr():
+            return attributes.set_xattr(state, operation)
+        case commands.RemoveXattr():
+            return attributes.remove_xattr(state, operation)
+        case commands.Relocate():
+            return files.relocate(state, operation)
+        case commands.Reap():
+            return files.reap(state, operation)
+        case commands.ForgetSegments():
+            return files.forget_segments(state, operation)
+        case commands.OpenSession():
+            return sessions.open_session(state, operation)
+        case commands.CloseSession():
+            return sessions.close_session(state, operation)
+        case commands.OpenEpoch():
+            return epochs.open_epoch(state, operation)
+        case commands.MakeVolume():
+            return _make_volume(state, operation)
+        case commands.SetProtection():
+            return policies.set_protection(state, operation)
+        case commands.SetPolicy():
+            return policies.set_policy(state, operation)
+        case commands.Rehouse():
+            return bricks.rehouse(state, operation)
+        case commands.PutBrick():
+            return bricks.put_brick(state, operation)
+        case commands.PutConversion():
+            return policies.put_conversion(state, operation)
+        case commands.DropConversion():
+            return policies.drop_conversion(state, operation)
+        case commands.NoteScrub():
+            return bricks.note_scrub(state, operation)
+        case commands.PutNode():
+            return nodes.put_node(state, operation)
+        case commands.PutToken():
+            return nodes.put_token(state, operation)
+        case commands.UseToken():
+            return nodes.use_token(state, operation)
+        case commands.SetReadLevel():
+            return read_levels.set_read_level(state, operation)
+        case commands.SetVolumeReadLevel():
+            return read_levels.set_volume_read_level(state, operation)
+        case commands.BeginRotation():
+            return ca.begin_rotation(state, operation)
+        case commands.AdvanceRotation():
+            return ca.advance_rotation(state, operation)
+        case commands.TakeNumbers():
+            return sessions.take_numbers(state, operation)
+        case LeaveWhiteout():
+            return tree.leave_whiteout(state, operation)
+        case TakeLease() | ReturnLeases() | RecallLeases() | RevokeLeases():
+            return leases.perform(state, operation)
+        case _:
+            return _dispatch_regions(state, operation)
+
+
+# one line per command
+def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901, PLR0911, PLR0912
+    match operation:
+        case commands.Replicate():
+            return replication.replicate(state, operation, _dispatch)
+        case commands.Transfer():
+            return resync_apply.transfer(state, operation)
+        case region_commands.FoundRegions():
+            return regions.found_regions(state, operation)
+        case region_commands.EnterRegions():
+            return regions.enter_regions(state, operation)
+        case region_commands.PutRegion():
+            return regions.put_region(state, operation)
+        case region_commands.PutRealm():
+            return realms.put_realm(state, operation)
+        case region_commands.TakeMixture():
+            return partial_resync.take(state, operation)
+        case region_commands.SpendToken():
+            return nodes.spend_token(state, operation)
+        case region_commands.LimitRegion():
+            return regions.limit_region(state, operation)
+        case region_commands.Acked():
+            return outbox.acked(state, operation)
+        case region_commands.AwaitSync():
+            return pinned_segments.await_sync(state, operation)
+        case region_commands.CopyAnew():
+            return stable_cut.copy_anew(state, operation)
+        case region_commands.PutOffCopy():
+            return stable_cut.put_off(state, operation)
+        case region_commands.Uncover():
+            return restore_shadowed.uncover(state, operation)
+        case _:
+            return _dispatch_agreement(state, operation)
+
+
+def _dispatch_agreement(state: State, operation: region_commands.OfAgreement) -> Done:  # noqa: PLR0911 - as above
+    match operation:
+        case region_commands.Promise():
+            return votes.promise(state, operation)
+        case region_commands.CastVote():
+            return votes.cast_vote(state, operation)
+        case region_commands.EndVoting():
+            return votes.end_voting(state, operation)
+        case region_commands.GiveWay():
+            return votes.give_way(state, operation)
+        case region_commands.Confirm():
+            return merge.confirm(state, operation)
+        case region_commands.SettleChanges():
+            return Done(value=merge.settle(state))
+        case region_commands.MergeByName():
+            merge_rows.begin_by_name(state)
+            return Done()
+        case region_commands.SettleConflict():
+            return resolution.settle_conflict(state, operation)
+        case _:
+            assert_never(operation)

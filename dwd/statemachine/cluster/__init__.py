@@ -1,0 +1,1 @@
+"""State machine rules for nodes, bricks and the certificate authority."""

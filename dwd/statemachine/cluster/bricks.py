@@ -1,0 +1,64 @@
+"""Replicated brick state: the registry, admin states, shard locations and scrub progress."""
+
+import errno
+import math
+
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import NO_BRICK, BrickId
+from dwd.model.topology import Standing
+from dwd.statemachine.schema.commands import NoteScrub, PutBrick, Rehouse
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.records import BrickRecord, ScrubRecord
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.version_check import check_seen
+
+
+def put_brick(state: State, op: PutBrick) -> Done:
+    """Register a brick or update its record. A removed brick stays as a tombstone, so its id is never reused."""
+    if op.id <= NO_BRICK or not (math.isfinite(op.weight) and op.weight >= 0):
+        raise NamespaceRefusal(errno.EINVAL)
+    known = state.find_brick(op.id)
+    if known is not None and known.standing is Standing.REMOVED:
+        raise NamespaceRefusal(errno.EEXIST)
+    check_seen(op.seen, known)
+    if known is not None and known.node != op.node and known.uuid not in {b"", op.uuid}:
+        raise NamespaceRefusal(errno.EEXIST)  # two nodes assigned the same id; a relocated disk keeps its uuid
+    since = known.since if known is not None and known.standing == op.standing else state.time
+    state.put_brick(
+        BrickRecord(state.index, op.id, op.uuid, op.node, op.weight, op.standing, op.domain, op.note, since)
+    )
+    return Done()
+
+
+def rehouse(state: State, op: Rehouse) -> Done:
+    """Record the bricks that now hold a segment's shards."""
+    if len(op.new) != len(op.old) or has_twice(op.new):
+        raise NamespaceRefusal(errno.EINVAL)
+    segment = state.find_segment(op.segment)
+    if segment is None:
+        raise NamespaceRefusal(errno.ENOENT)
+    if segment.bricks != op.old:
+        raise NamespaceRefusal(errno.ESTALE)
+    if any(_is_removed(state, brick) for brick in set(op.new) - set(op.old)):
+        raise NamespaceRefusal(errno.ESTALE)
+    state.put_segment(replace(segment, bricks=op.new))
+    return Done()
+
+
+def _is_removed(state: State, number: BrickId) -> bool:
+    found = state.find_brick(number)
+    return found is not None and found.standing is Standing.REMOVED
+
+
+def has_twice(bricks: tuple[BrickId, ...]) -> bool:
+    """Return whether any brick holds two shards of the segment."""
+    placed = [brick for brick in bricks if brick != NO_BRICK]
+    return len(set(placed)) < len(placed)
+
+
+def note_scrub(state: State, op: NoteScrub) -> Done:
+    """Record scrub progress."""
+    state.put_scrub(ScrubRecord(state.index, op.started, op.cursor, op.finished, op.segments, op.bytes, op.damaged))
+    return Done()

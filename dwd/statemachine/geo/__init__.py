@@ -1,0 +1,1 @@
+"""State machine rules for shipping, merging, conflict resolution and votes between regions."""

@@ -1,0 +1,65 @@
+"""The logical clocks of the two changes behind a conflict, as far as the state still records them.
+
+Tables L and W hold both clocks in full until the changes are causally stable. After that, the conflict row gives the
+time and region of the later change, and the inode number of a conflict copy gives the region and index of the earlier
+one.
+"""
+
+import attrs
+
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.region import ConflictKind, RegionId, Seen, Stamp
+from dwd.statemachine.geo.changes import kept_index, maker
+from dwd.statemachine.schema import keys, merge_rows
+from dwd.statemachine.schema.merge_rows import ConflictRecord, change_at
+from dwd.statemachine.schema.state import State
+
+
+@attrs.frozen
+class Clock:
+    """The logical clock of one change. A field is None once it is no longer known."""
+
+    region: RegionId
+    time: int | None = None  # ns since 1970
+    index: LogIndex | None = None
+    seen: Seen | None = None
+
+
+def clocks(state: State, kept: InodeNumber, record: ConflictRecord) -> tuple[Clock | None, Clock]:
+    """Return the clocks of the earlier change (None if unknown) and of the later change."""
+    later = _later(state, kept, record)
+    if record.kind is ConflictKind.CONTENT:
+        return _written(state, kept, record), later
+    return _unseen(state, (kept, record.other), later), later
+
+
+def _later(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
+    """Return the clock of the change that wrote the conflict row."""
+    for stamp, _ in reversed(merge_rows.touches(state, kept)):
+        is_then = (stamp.time, stamp.region) == (record.time, record.region)
+        if is_then and keys.conflict(kept) in dict(change_at(state, stamp).before):
+            return _clock(state, stamp)
+    return Clock(record.region, record.time)
+
+
+def _written(state: State, kept: InodeNumber, record: ConflictRecord) -> Clock:
+    """Return the clock of the last write whose data the conflict copy preserves."""
+    region, index = maker(kept), kept_index(kept)
+    for stamp, _ in merge_rows.touches(state, record.other):
+        if (stamp.region, stamp.index) == (region, index):
+            return _clock(state, stamp)
+    return Clock(region, index=index)
+
+
+def _unseen(state: State, numbers: tuple[InodeNumber, ...], later: Clock) -> Clock | None:
+    """Return the clock of the last change to these inodes that precedes `later` and was concurrent with it."""
+    if later.time is None or later.index is None or later.seen is None:
+        return None
+    own, seen = Stamp(later.time, later.region, later.index), dict(later.seen)
+    stamps = (stamp for number in numbers if number for stamp, _ in merge_rows.touches(state, number))
+    unseen = [one for one in stamps if one < own and one.region != own.region and one.index > seen.get(one.region, 0)]
+    return _clock(state, max(unseen)) if unseen else None
+
+
+def _clock(state: State, stamp: Stamp) -> Clock:
+    return Clock(stamp.region, stamp.time, stamp.index, change_at(state, stamp).seen)

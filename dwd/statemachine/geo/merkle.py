@@ -1,0 +1,220 @@
+"""A Merkle tree over ranges of inode numbers, and the diff that finds the inodes in which two regions differ.
+
+A leaf covers everything that users see of one inode, except that it includes only the positions of a file's data, not
+the data itself. An inner node has sixteen children, and its digest is computed from theirs. The tree is built from the
+rows on demand and never stored, because its purpose is to find what the bookkeeping has missed. The input of a digest
+is a versioned format (VERSION).
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import groupby
+from typing import Final, TypeAlias
+
+import msgspec
+from blake3 import blake3
+
+from dwd.model.errors import BadRequest
+from dwd.model.ids import InodeNumber, LogIndex, inode_bucket, inode_number
+from dwd.model.inode import Inode
+from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.region import RealmId
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.state import State
+
+VERSION: Final = 1
+FAN_OUT: Final = 16
+SPANS_MAX: Final = 256  # per request; refuse
+FOUND_MAX: Final = 16384  # a diff stops after this many inodes; the next one finds more
+NOTHING: Final = b""  # the digest of a span without inodes
+_HEIGHT_MAX: Final = 12  # covers all inode numbers of a region
+_KEPT_MAX: Final = 1024  # cached subtrees per height; smaller ones are rebuilt from their rows
+_DIGEST_BYTES: Final = 16
+_BEAT_EVERY: Final = 1024  # inodes
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+Span: TypeAlias = tuple[InodeNumber, int]  # (first inode, height): covers FAN_OUT ** height numbers
+Subtree: TypeAlias = tuple[bytes, ...]  # the digests of the children of a span
+Beat: TypeAlias = Callable[[int], None]
+
+
+class Leaf(msgspec.Struct, frozen=True, array_like=True):
+    """The Merkle leaf of one linked inode."""
+
+    number: InodeNumber
+    changed: LogIndex  # index in the sender's log; not part of any digest
+    kind: int
+    realm: RealmId
+    digest: bytes  # covers the entire leaf
+    content: bytes  # regular files only: digest of the size, mtime and data ranges
+
+
+def leaf(state: State, inode: Inode) -> Leaf:
+    """Compute an inode's leaf from its attributes and its entries or extents."""
+    content = _hashed(_content(state, inode)) if inode.is_regular else NOTHING
+    digest = _hashed(seen_of(state, inode), [(inode.atime, inode.ctime, inode.parent, inode.realm, content)])
+    return Leaf(inode.number, inode.changed, inode.kind, inode.realm, digest, content)
+
+
+def seen_of(state: State, inode: Inode) -> Iterator[tuple[object, ...]]:
+    """Yield an inode's attributes and entries, which is all that the flat digest of older regions covers."""
+    yield inode.number, inode.mode, inode.links, inode.uid, inode.gid, inode.mtime, inode.size
+    yield inode.device, inode.target
+    if inode.xattr_bytes:
+        for key, raw in state.store.range(*keys.rows_of(b"X", inode.number)):
+            yield keys.xattr_name(key), records.XATTR.decode(raw).value
+    if inode.is_directory:
+        for key, raw in state.store.range(*keys.rows_of(b"D", inode.number)):
+            yield keys.entry_name(key), records.ENTRY.decode(raw).number
+
+
+def _content(state: State, inode: Inode) -> Iterator[tuple[int, int]]:
+    """Yield size, mtime and data ranges. Adjacent extents are joined, as each region splits them differently."""
+    yield inode.size, inode.mtime
+    begin = end = 0
+    for offset, extent in state.extents(inode.number, 0, FILE_BYTES_MAX):
+        if offset != end:
+            yield begin, end
+            begin = offset
+        end = offset + extent.length
+    yield begin, end
+
+
+def _hashed(*sources: Iterable[object]) -> bytes:
+    hashing = blake3()
+    for source in sources:
+        for part in source:
+            hashing.update(_encode(part))
+    return hashing.digest(_DIGEST_BYTES)
+
+
+def named(state: State, realms: Collection[RealmId], bounds: tuple[bytes, bytes], beat: Beat) -> Iterator[Inode]:
+    """Yield the linked inodes of some realms within a key range."""
+    for count, (_, raw) in enumerate(state.store.range(*bounds)):
+        if count % _BEAT_EVERY == 0:
+            beat(count)
+        inode = records.INODE.decode(raw)
+        if inode.links and inode.realm in realms:
+            yield inode
+
+
+def lasts(state: State) -> tuple[InodeNumber, ...]:
+    """Return the highest inode number created by each region."""
+    found: list[InodeNumber] = []
+    start, end = keys.table(b"I")
+    while (row := state.store.last(start, end)) is not None:
+        found.append(InodeNumber(keys.number_of(row[0])))
+        end = keys.inode(_first(found[-1]))
+    return tuple(found)
+
+
+def _first(number: InodeNumber) -> InodeNumber:
+    """Return the start of the number range of the region that created this inode."""
+    return inode_number(inode_bucket(number), 0)
+
+
+def _width(height: int) -> int:
+    width: int = FAN_OUT**height
+    return width
+
+
+def _child(span: Span, place: int) -> Span:
+    first, height = span
+    return InodeNumber(first + place * _width(height - 1)), height - 1
+
+
+class Tree:
+    """The Merkle tree of some realms in a snapshot. The first request reads all their rows."""
+
+    def __init__(self, state: State, realms: Collection[RealmId]) -> None:
+        self._state = state
+        self._realms = frozenset(realms)
+        self._kept: dict[Span, Subtree] = {}
+        # minimum number of inodes in a cached span
+        self._kept_from = max(FAN_OUT, state.volume.inodes // _KEPT_MAX) + 1
+
+    def subtrees(self, spans: Sequence[Span], beat: Beat) -> tuple[Subtree, ...]:
+        """Return the child digests of each span.
+
+        Raises:
+            BadRequest: there are too many spans, or one is not a node of the tree.
+        """
+        if len(spans) > SPANS_MAX:
+            raise BadRequest(f"too many inode ranges in one request: {len(spans)} (limit {SPANS_MAX})")
+        return tuple(self._kept.get(span) or self._read(span, beat) for span in spans)
+
+    def _read(self, span: Span, beat: Beat) -> Subtree:
+        first, height = span
+        if not 0 < height <= _HEIGHT_MAX or (first - _first(first)) % _width(height):
+            raise BadRequest(f"no Merkle subtree of height {height} begins at inode {first}")
+        bounds = keys.inode(first), keys.inode(InodeNumber(first + _width(height)))
+        inodes = named(self._state, self._realms, bounds, beat)
+        return self._grow(span, (leaf(self._state, inode) for inode in inodes))[0]
+
+    def _grow(self, span: Span, leaves: Iterator[Leaf]) -> tuple[Subtree, int]:
+        """Build the subtree of a span from its leaves, and return it with the number of leaves."""
+        (first, height), width = span, _width(span[1] - 1)
+        digests, count = [NOTHING] * FAN_OUT, 0
+        for place, some in groupby(leaves, lambda one: (one.number - first) // width):
+            if height == 1:
+                digests[place], below = next(some).digest, 1
+            else:
+                subtree, below = self._grow(_child(span, place), some)
+                digests[place] = _hashed([subtree])
+            count += below
+        if count >= self._kept_from:
+            self._kept[span] = tuple(digests)
+        return tuple(digests), count
+
+
+class Descent:
+    """A top-down diff of two Merkle trees, visiting low inode numbers first to keep the queue short.
+
+    `question` stays the same until its replies are passed to take().
+    """
+
+    def __init__(self, highest: Iterable[InodeNumber]) -> None:
+        """Start a diff. `highest` holds the lasts() of both regions."""
+        tops = {_first(number): number for number in sorted(highest)}
+        self._waiting: list[Span] = [(first, _height(last - first)) for first, last in tops.items()]
+        self._tops = frozenset(self._waiting)  # every other span is requested because it differs
+        self.found: dict[InodeNumber, tuple[bytes, bytes]] = {}  # (local digest, remote digest)
+        self.is_cut = False  # the diff stopped early, so more inodes may differ
+
+    @property
+    def question(self) -> tuple[Span, ...]:
+        """The spans whose subtrees are needed from both regions; empty when the diff is complete."""
+        return () if self.is_cut else tuple(self._waiting[:SPANS_MAX])
+
+    def take(self, ours: Sequence[Subtree], theirs: Sequence[Subtree]) -> None:
+        """Process the local and remote replies to `question`.
+
+        Raises:
+            BadRequest: the remote reply does not match the request, or contradicts an earlier reply.
+        """
+        asked = self.question
+        if len(theirs) != len(asked) or any(len(subtree) != FAN_OUT for subtree in theirs):
+            raise BadRequest(
+                f"malformed reply with {len(theirs)} subtrees: expected {len(asked)} of {FAN_OUT} digests each"
+            )
+        if any(len(digest) > _DIGEST_BYTES for subtree in theirs for digest in subtree):
+            raise BadRequest(f"a digest in the reply is longer than {_DIGEST_BYTES} bytes")
+        below: list[Span] = []
+        for span, here, there in zip(asked, ours, theirs, strict=True):
+            if here == there and span not in self._tops:  # otherwise a diff could run forever and find nothing
+                raise BadRequest(
+                    f"the subtree of height {span[1]} at inode {span[0]} differs, but none of its children do"
+                )
+            for place in (place for place in range(FAN_OUT) if here[place] != there[place]):
+                first, height = _child(span, place)
+                if height:
+                    below.append((first, height))
+                elif len(self.found) < FOUND_MAX:
+                    self.found[first] = here[place], there[place]
+                else:
+                    self.is_cut = True
+        self._waiting[: len(asked)] = below
+
+
+def _height(last: int) -> int:
+    """Return the height of the smallest span that covers 0 through `last`."""
+    return next(height for height in range(1, _HEIGHT_MAX + 1) if last < _width(height))

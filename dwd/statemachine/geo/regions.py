@@ -1,0 +1,123 @@
+"""Replicated membership of a group of regions."""
+
+import errno
+from typing import Final
+
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import ROOT, VolumeId, inode_number
+from dwd.model.limits import AUTHORITY_BYTES_MAX, REGION_NAME_CHARACTERS_MAX
+from dwd.model.region import (
+    FOUNDER,
+    REGIONS_MAX,
+    ROOT_REALM,
+    GeoLevel,
+    RealmMode,
+    RegionId,
+    RegionStanding,
+    region_bucket,
+)
+from dwd.model.schedule import DAY_MINUTES, with_rate
+from dwd.statemachine.geo import realms
+from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.records import RealmRecord, RegionRecord
+from dwd.statemachine.schema.region_commands import EnterRegions, FoundRegions, LimitRegion, PutRegion
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.version_check import check_seen
+
+_GROUP_BYTES: Final = 16
+
+
+def found_regions(state: State, op: FoundRegions) -> Done:
+    """Make this volume the first region and the root's primary. Others get its existing contents by full resync."""
+    _check_alone(state, op.group)
+    _check_name(state, FOUNDER, op.name)
+    state.volume.region, state.volume.group = FOUNDER, op.group
+    state.volume.outbox_after = state.index
+    state.volume.clock = state.logged
+    nobody = VolumeId(b"")
+    record = RegionRecord(
+        state.index, FOUNDER, op.name, (), nobody, b"", RegionStanding.ACTIVE, witness=False, joined=state.time
+    )
+    region_rows.put_region(state, record)
+    what = (RealmMode.HOME, GeoLevel.LOCAL)
+    root = RealmRecord(state.index, ROOT_REALM, ROOT, FOUNDER, 1, *what, forwards=False, reached=state.index)
+    region_rows.put_realm(state, root)
+    return Done(value=FOUNDER)
+
+
+def _check_alone(state: State, group: bytes) -> None:
+    if state.volume.region:
+        raise NamespaceRefusal(errno.EEXIST)
+    if not state.exists or len(group) != _GROUP_BYTES:
+        raise NamespaceRefusal(errno.EINVAL)
+
+
+def enter_regions(state: State, op: EnterRegions) -> Done:
+    """Add this empty volume to a group as a region. It then needs a full resync from each primary."""
+    _check_alone(state, op.group)
+    if state.inode(ROOT).size or state.volume.inodes > 1:
+        raise NamespaceRefusal(errno.ENOTEMPTY)
+    if not 1 < op.region <= REGIONS_MAX or op.region not in {region.id for region in op.regions}:
+        raise NamespaceRefusal(errno.EINVAL)
+    if not any(realm.id == ROOT_REALM and realm.root == ROOT for realm in op.realms):
+        raise NamespaceRefusal(errno.EINVAL)
+    volume = state.volume
+    volume.region, volume.group, volume.seed = op.region, op.group, op.seed
+    volume.next_number = inode_number(region_bucket(op.region), 1)
+    volume.clock = state.logged
+    homes = {realm.home for realm in op.realms}
+    is_witness = any(region.id == op.region and region.witness for region in op.regions)
+    for region in op.regions:
+        region_rows.put_region(state, _recorded(state, region, torn=region.id in homes and not is_witness))
+    for realm in op.realms:
+        region_rows.put_realm(state, realms.recorded(state, realm))
+    return Done(value=op.region)
+
+
+def put_region(state: State, op: PutRegion) -> Done:
+    """Register a region or update its record, preserving its cursors."""
+    if not state.volume.region or not 1 <= op.id <= REGIONS_MAX or len(op.authority) > AUTHORITY_BYTES_MAX:
+        raise NamespaceRefusal(errno.EINVAL)
+    known = region_rows.find_region(state, op.id)
+    if known is not None and not known.is_present:
+        raise NamespaceRefusal(errno.EEXIST)
+    check_seen(op.seen, known)
+    _check_name(state, op.id, op.name)
+    region_rows.put_region(state, _recorded(state, op, torn=False, known=known))
+    return Done(value=op.id)
+
+
+def _check_name(state: State, region: RegionId, name: str) -> None:
+    if not 0 < len(name) <= REGION_NAME_CHARACTERS_MAX:
+        raise NamespaceRefusal(errno.EINVAL)
+    if any(one.is_present and one.name == name and one.id != region for one in region_rows.regions(state)):
+        raise NamespaceRefusal(errno.EEXIST)
+
+
+def _recorded(state: State, op: PutRegion, *, torn: bool, known: RegionRecord | None = None) -> RegionRecord:
+    joined = state.time if known is None else known.joined
+    about = (op.name, op.addresses, op.volume, op.authority, op.standing, op.witness, joined)
+    if known is None:
+        return RegionRecord(state.index, op.id, *about, torn=torn)
+    came = (known.applied, known.acked, known.torn, known.basis, known.copied, known.marks, known.limits)
+    return RegionRecord(state.index, op.id, *about, *came, known.merging, known.passed, known.merged)
+
+
+def limit_region(state: State, op: LimitRegion) -> Done:
+    """Set a bandwidth limit for the link to another region. The outcome's value is that region's id."""
+    known = region_rows.find_region(state, op.region)
+    if known is None or not known.is_present or op.region == state.volume.region:
+        raise NamespaceRefusal(errno.ENOENT)
+    if op.rate < 0 or not 0 <= op.begins < DAY_MINUTES or not 0 <= op.ends < DAY_MINUTES:
+        raise NamespaceRefusal(errno.EINVAL)
+    limits = with_rate(known.limits, op.rate, op.begins, op.ends)
+    region_rows.put_region(state, replace(known, changed=state.index, limits=limits))
+    return Done(value=op.region)
+
+
+def next_region(state: State) -> RegionId:
+    """Return the id for the next region to join. A value above REGIONS_MAX means that the group is full."""
+    return RegionId(max(region.id for region in region_rows.regions(state)) + 1)

@@ -1,0 +1,1 @@
+"""State machine rules for POSIX operations, sessions and leases."""

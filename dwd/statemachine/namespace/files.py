@@ -1,0 +1,340 @@
+"""File data: the extents that hold it, and the space that a change frees.
+
+The extents of a file never overlap (invariant N2) and never extend beyond its size; a gap is a hole. A segment's `live`
+field counts the bytes that extents refer to, and at 0 the segment is garbage (N3).
+"""
+
+from collections import Counter
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from dwd.model.ids import NO_BRICK, InodeNumber, SegmentId
+from dwd.model.inode import Inode
+from dwd.model.invariants import invariant
+from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.segment import NOWHERE, Extent, Placed, Segment
+from dwd.statemachine.cluster.epochs import check_epoch
+from dwd.statemachine.namespace import shadowed_extents
+from dwd.statemachine.namespace.queries import extents_within
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.commands import FileData, ForgetSegments, Reap, Relocate, Relocation, StoreData
+from dwd.statemachine.schema.merge_rows import is_unsettled
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.state import State
+
+_PAGE_ROWS = 1024  # rows read at a time, so that truncating a large file uses bounded memory
+_REAP_ROWS = 512  # rows removed per Reap; an fsync queued behind it waits a few milliseconds
+
+
+class ExtentEdit:
+    """The extent changes of one command. finish() updates the segment, inline and volume counters."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._freed: Counter[SegmentId] = Counter()
+        self._inline: Counter[InodeNumber] = Counter()
+        self._missing: dict[InodeNumber, int] = {}
+        self._stored = 0
+        self._lifted: list[tuple[InodeNumber, int, int]] = []  # (inode, start, end) of removed placeholders
+
+    def put(self, number: InodeNumber, offset: int, extent: Extent) -> None:
+        """Write an extent into an empty range."""
+        self._state.put_extent(number, offset, extent)
+        if extent.inline:
+            self._count_unstored(number, extent, extent.length)
+        else:
+            self._stored += extent.length
+
+    def _count_unstored(self, number: InodeNumber, extent: Extent, length: int) -> None:
+        if extent.missing:
+            self._missing[number] = self._missing.get(number, 0) + length
+        else:
+            self._inline[number] += length
+
+    def drop(self, number: InodeNumber, extent: Extent, length: int) -> None:
+        """Account for `length` bytes of an extent no longer being referenced."""
+        if extent.inline:
+            self._count_unstored(number, extent, -length)
+        else:
+            self._stored -= length
+            self._freed[extent.segment] += length
+
+    def share(self, number: InodeNumber, offset: int, extent: Extent) -> None:
+        """Write an extent that refers to a segment already in use into an empty range."""
+        self.put(number, offset, extent)
+        self.name_again(extent)
+
+    def name_again(self, extent: Extent) -> None:
+        """Account for a new reference to segment data that is, or was, referenced elsewhere."""
+        if not extent.inline:
+            self._freed[extent.segment] -= extent.length
+
+    def hold(self, extent: Extent) -> None:
+        """Keep the data of an overwritten extent live although no file refers to it."""
+        if not extent.inline:
+            self._stored += extent.length
+            self._freed[extent.segment] -= extent.length
+
+    def release(self, extent: Extent) -> None:
+        """Release data that was kept live by hold()."""
+        if not extent.inline:
+            self._stored -= extent.length
+            self._freed[extent.segment] += extent.length
+
+    def lift(self, number: InodeNumber, offset: int) -> None:
+        """Remove the extent that begins at `offset`, if any, as part of a rollback."""
+        extent = self._state.find_extent(number, offset)
+        if extent is not None:
+            self.drop(number, extent, extent.length)
+            self._state.delete(keys.extent(number, offset))
+            if extent.missing:
+                self._lifted.append((number, offset, offset + extent.length))
+
+    def taken_back(self) -> None:
+        """Finish a rollback, keeping shadowed extents only where placeholders have been restored."""
+        lifted, self._lifted = self._lifted, []
+        for number, start, end in lifted:
+            position = start
+            for offset, extent in list(extents_within(self._state, number, start, end)):
+                if extent.missing:
+                    self._end_covered(number, position, offset)
+                    position = offset + extent.length
+            self._end_covered(number, position, end)
+
+    def remove(self, number: InodeNumber, offset: int, extent: Extent) -> None:
+        """Remove an existing extent."""
+        self.drop(number, extent, extent.length)
+        self._state.delete(keys.extent(number, offset))
+        if extent.missing:
+            self._end_covered(number, offset, offset + extent.length)
+
+    def _end_covered(self, number: InodeNumber, start: int, end: int) -> None:
+        for extent in shadowed_extents.take_out(self._state, number, start, end):
+            self.release(extent)
+
+    def cut(self, number: InodeNumber, start: int, end: int, *, covers: bool = False) -> int:
+        """Punch a hole in [start, end) of a file and return the number of extent bytes removed.
+
+        `covers` means that a placeholder will be written there. If the realm guarantees that acknowledged data
+        survives, the removed data is then kept as shadowed extents.
+        """
+        state = self._state
+        before = state.extent_at(number, start)
+        removed = 0
+        if before is not None:
+            offset, extent = before
+            removed += self._cut_one(number, offset, extent, (start, end), covers=covers)
+            start = max(start, offset + extent.length)
+        while start < end:
+            page = list(state.extents(number, start, end, _PAGE_ROWS))
+            for offset, extent in page:
+                removed += self._cut_one(number, offset, extent, (start, end), covers=covers)
+            if len(page) < _PAGE_ROWS:
+                break
+            start = page[-1][0] + 1  # a store scans over deleted rows until it is flushed
+        return removed
+
+    def _cut_one(self, number: InodeNumber, offset: int, extent: Extent, hole: tuple[int, int], *, covers: bool) -> int:
+        (start, end), stop = hole, offset + extent.length
+        first, last = max(offset, start), min(stop, end)
+        if first >= last:
+            return 0
+        if offset < start:
+            self._state.put_extent(number, offset, extent.part(0, start - offset))
+        else:
+            self._state.delete(keys.extent(number, offset))
+        if stop > end:
+            self._state.put_extent(number, end, extent.part(end - offset, stop - end))
+        self.drop(number, extent, last - first)
+        if covers and not extent.missing and shadowed_extents.is_wanted(self._state, number):
+            part = extent.part(first - offset, last - first)
+            shadowed_extents.keep(self._state, number, first, part)
+            self.hold(part)
+        elif extent.missing and not covers:
+            self._end_covered(number, first, last)
+        return last - first
+
+    def finish(self) -> None:
+        """Update the live counts of segments, the inline and missing counts, and the volume counters."""
+        state = self._state
+        if state.undo is None:
+            settle(state, self._freed)
+        else:
+            state.undo.freed.update(self._freed)
+        for inode, delta in self._inline.items():
+            if delta:
+                state.put_inline_bytes(inode, state.inline_bytes(inode) + delta)
+        for inode, delta in self._missing.items():
+            _count_missing(state, inode, delta)
+        state.volume.inline_bytes += self._inline.total()
+        state.volume.stored_bytes += self._stored
+
+
+def _count_missing(state: State, number: InodeNumber, delta: int) -> None:
+    raw = state.store.get(keys.missing(number))
+    count = delta + (0 if raw is None else records.INLINE.decode(raw).bytes)
+    if count:
+        state.put(keys.missing(number), records.INLINE.encode(records.InlineRecord(state.index, count)))
+    else:
+        state.delete(keys.missing(number))
+
+
+def settle(state: State, freed: Counter[SegmentId]) -> None:
+    """Subtract the freed bytes from the live count of each segment."""
+    for number, count in freed.items():
+        if count:
+            segment = state.find_segment(number)
+            invariant(segment is not None, "N4", number)
+            if segment is not None:
+                state.put_segment(replace(segment, live=segment.live - count))
+
+
+def store_data(state: State, op: StoreData) -> Done:
+    """Write data into files. Data for a file that no longer exists is dead on arrival."""
+    check_epoch(state, op.segment)
+    edit = ExtentEdit(state)
+    placed: list[Placed] = []
+    touched: list[Inode] = []
+    for data in op.files:
+        inode = state.find_inode(data.number)
+        if inode is None or not inode.is_regular:
+            continue
+        touched.append(lay(state, edit, inode, data, _pieces(state, data, op.segment)))
+        placed.extend(Placed(data.number, offset, length, at) for offset, length, at in data.ranges if at != NOWHERE)
+    _keep_new_segment(state, op.segment, placed)
+    edit.finish()
+    return Done(tuple(touched))
+
+
+def _keep_new_segment(state: State, segment: Segment | None, placed: list[Placed]) -> None:
+    """Record the new segment. Call this before finish(): ranges of one command may overwrite each other."""
+    if segment is not None:
+        live = sum(p.length for p in placed)
+        invariant(live <= segment.length, "N3", segment)
+        state.put_segment(replace(segment, live=live))
+        state.weak_segments += segment.wanted is not None or NO_BRICK in segment.bricks
+        if live:
+            state.put_contents(segment.id, tuple(placed))
+
+
+Pieces: TypeAlias = list[tuple[int, Extent]]  # (file offset, extent)
+
+
+def _pieces(state: State, data: FileData, segment: Segment | None) -> Pieces:
+    pieces = [(offset, Extent(state.index, len(raw), data=raw)) for offset, raw in data.inline]
+    for offset, length, at in data.ranges:
+        if at == NOWHERE:
+            pieces.append((offset, Extent(state.index, length)))
+        elif segment is not None:
+            pieces.append((offset, Extent(state.index, length, segment.id, at)))
+    return pieces
+
+
+def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pieces) -> Inode:
+    """Write `pieces` over a file's existing data and set the file's times from `data`."""
+    size, allocated = inode.size, inode.allocated
+    for offset, extent in pieces:
+        if not extent.length:
+            continue  # an empty extent would replace the extent that begins there
+        end = offset + extent.length
+        if offset < size:
+            allocated -= edit.cut(inode.number, offset, end, covers=extent.missing)
+        edit.put(inode.number, offset, extent)
+        allocated += extent.length
+        size = max(size, end)
+    invariant(size <= FILE_BYTES_MAX, "N5", size)
+    mtime = inode.mtime if data.mtime is None else data.mtime
+    ctime = inode.ctime if data.mtime is None else max(inode.ctime, data.mtime)
+    atime = inode.atime if data.atime is None else data.atime
+    return state.change(inode, size=size, allocated=allocated, mtime=mtime, ctime=ctime, atime=atime)
+
+
+def resize(state: State, inode: Inode, size: int) -> Inode:
+    """Truncate a file, or extend it with a hole."""
+    allocated = inode.allocated
+    if size < inode.size:
+        edit = ExtentEdit(state)
+        allocated -= edit.cut(inode.number, size, FILE_BYTES_MAX)
+        edit.finish()
+    return state.change(inode, size=size, allocated=allocated)
+
+
+def relocate(state: State, op: Relocate) -> Done:
+    """Point extents at their relocated data, skipping any extent that has changed since it was copied."""
+    check_epoch(state, op.segment)
+    edit = ExtentEdit(state)
+    placed: list[Placed] = []
+    lacking = {number for number in {move.number for move in op.moves} if state.store.get(keys.missing(number))}
+    # Decide this first: writing one part of a placeholder changes the rest.
+    filling = {move for move in op.moves if move.number in lacking and _fills(state, move)}
+    for move in op.moves:
+        extent = state.find_extent(move.number, move.offset)
+        if move in filling:
+            edit.cut(move.number, move.offset, move.offset + move.length)
+        elif extent is not None and (extent.changed, extent.length) == (move.changed, move.length):
+            edit.drop(move.number, extent, extent.length)
+        else:
+            continue
+        edit.put(move.number, move.offset, Extent(state.index, move.length, op.segment.id, move.at))
+        placed.append(Placed(move.number, move.offset, move.length, move.at))
+    _keep_new_segment(state, op.segment, placed)
+    edit.finish()
+    return Done(value=len(placed))
+
+
+def _fills(state: State, move: Relocation) -> bool:
+    """Return whether a move fills all or part of a placeholder that is unchanged since the move was planned."""
+    found = state.extent_at(move.number, move.offset)
+    if found is None or not found[1].missing or found[1].changed != move.changed:
+        return False
+    return move.offset + move.length <= found[0] + found[1].length
+
+
+def reap(state: State, op: Reap) -> Done:
+    """Delete orphans. The outcome's value is the number that are not yet fully deleted."""
+    edit = ExtentEdit(state)
+    budget, unfinished = _REAP_ROWS, 0
+    for number in op.numbers:
+        if not state.is_orphan(number) or (state.volume.region and is_unsettled(state, number)):
+            continue
+        budget = _reap_extents(state, edit, number, budget)
+        budget -= _remove_rows(state, keys.rows_of(b"X", number), budget)
+        if budget <= 0:
+            unfinished += 1
+            continue
+        state.delete(keys.inode(number))
+        state.delete(keys.orphan(number))
+        state.volume.inodes -= 1
+    edit.finish()
+    return Done(value=unfinished)
+
+
+def _reap_extents(state: State, edit: ExtentEdit, number: InodeNumber, budget: int) -> int:
+    """Remove up to `budget` extents and return the remaining budget, keeping the inode's counts accurate."""
+    if budget <= 0:
+        return 0
+    rows = state.extents_to_reap(number, budget)
+    for offset, extent in rows:
+        edit.remove(number, offset, extent)
+    inode = state.find_inode(number)
+    if inode is not None and len(rows) == budget:
+        state.change(inode, allocated=inode.allocated - sum(extent.length for _, extent in rows))
+    return budget - len(rows)
+
+
+def _remove_rows(state: State, bounds: tuple[bytes, bytes], budget: int) -> int:
+    """Remove up to `budget` rows and return how many were removed."""
+    if budget <= 0:
+        return 0
+    found = [key for key, _ in state.store.range(*bounds, budget)]
+    for key in found:
+        state.delete(key)
+    return len(found)
+
+
+def forget_segments(state: State, op: ForgetSegments) -> Done:
+    """Delete the records of dead segments whose shards have been removed."""
+    for number in op.segments:
+        state.delete(keys.garbage(number))
+    return Done()

@@ -1,0 +1,239 @@
+"""Replicated inode leases: their holders, and the operations that they block (ADR 21).
+
+A lease names inodes; a lease on a directory also covers its entries. No other session may change what a read lease
+covers. No other session may change or read what a write lease covers, and its holder may have changes that are not yet
+in the state.
+
+A lease is recalled when another client needs it. The holder then returns it, or it is revoked if the holder is
+unresponsive (Gray and Cheriton, "Leases", 1989). After revocation, changes that the holder had acknowledged locally are
+refused. Its late writes are refused where they would do harm (note_overtaking) and applied elsewhere. This module keeps
+no time: the revoker must wait for the lease to expire (dwd.files.lease_recall).
+"""
+
+import errno
+from collections.abc import Iterable
+from typing import Final, assert_never
+
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber, LeaseId, SessionId
+from dwd.model.invariants import invariant
+from dwd.model.limits import LEASE_INODES_MAX, LEASED_INODES_MAX, LEASES_MAX
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.commands import (
+    Command,
+    Link,
+    MakeNode,
+    Operation,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    SetAttributes,
+    SetXattr,
+    StoreData,
+    Unlink,
+)
+from dwd.statemachine.schema.lease_commands import OfLeases, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
+from dwd.statemachine.schema.lease_table import LeaseTable
+from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.records import LeaseRecord, LeaseStanding
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+
+_OWN_MAX: Final = 4  # leases per session and inode; every change to the inode checks them all
+LEASED: Final = Refused(errno.EWOULDBLOCK)  # retry later; not recorded, so the same request may be logged again
+FENCED: Final = Refused(errno.EIO)  # the change was made or buffered under a lease that has been lost
+
+
+def table(state: State) -> LeaseTable:
+    """Return the lease table, loading it on first use."""
+    if state.known_leases is None:
+        rows = state.store.range(*keys.table(b"s"))
+        state.known_leases = LeaseTable(records.LEASE.decode(raw) for _, raw in rows)
+    return state.known_leases
+
+
+def touched(state: State, operation: Operation) -> list[InodeNumber]:  # noqa: PLR0911  # one line per command
+    """Return the inodes that a mount's operation changes, or would change if it were not refused.
+
+    An atime update does not count, because otherwise every reader would recall the leases of all others.
+    """
+    match operation:
+        case MakeNode(parent=parent):
+            return [parent]
+        case StoreData(files=files):
+            return [file.number for file in files if file.ranges or file.inline or file.mtime is not None]
+        case SetAttributes(number=number) | SetXattr(number=number) | RemoveXattr(number=number):
+            return [number]
+        case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
+            return at(state, parent, name)
+        case Rename() | LeaveWhiteout():
+            return at(state, operation.parent, operation.name) + at(state, operation.new_parent, operation.new_name)
+        case Link(number=number, parent=parent):
+            return [number, parent]
+        case _:
+            return []
+
+
+def at(state: State, parent: InodeNumber, name: bytes) -> list[InodeNumber]:
+    """Return a directory and, if the name exists in it, the inode that it refers to."""
+    entry = state.find_entry(parent, name)
+    return [parent] if entry is None else [parent, entry.number]
+
+
+def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], *, to_write: bool) -> set[LeaseId]:
+    """Return the other sessions' leases that must end before `session` can read or change these inodes."""
+    leases = table(state)
+    return {one.id for number in numbers for one in leases.covering(number) if _bars(one, session, to_write=to_write)}
+
+
+def _bars(lease: LeaseRecord, session: SessionId, *, to_write: bool) -> bool:
+    return lease.session != session and lease.standing is not LeaseStanding.REVOKED and (to_write or lease.writes)
+
+
+def hindrance(state: State, command: Command) -> Refused | None:
+    """Return LEASED or FENCED if a session's command may not be applied (invariant N13), or None if it may."""
+    leases = table(state)
+    if not leases.by_id:
+        return None
+    numbers = touched(state, command.operation)
+    covering = [one for number in numbers for one in leases.covering(number)]
+    if command.stamp and leases.is_fenced(command.session):
+        return FENCED  # under any lease: it may depend on a refused change, as an unlink depends on a link
+    own = [one for one in covering if one.session == command.session]
+    if isinstance(command.operation, StoreData) and _is_overtaken(own, numbers):
+        return FENCED
+    if any(_bars(one, command.session, to_write=True) for one in covering):
+        return FENCED if command.stamp else LEASED  # a change already acknowledged by its mount cannot be delayed
+    return None
+
+
+def _is_overtaken(own: list[LeaseRecord], numbers: list[InodeNumber]) -> bool:
+    return any(len(one.overtaken) > LEASE_INODES_MAX or not set(one.overtaken).isdisjoint(numbers) for one in own)
+
+
+def note_overtaking(state: State, command: Command, outcome: Outcome) -> None:
+    """Record, after a command, which files must no longer accept late writes from a fenced mount.
+
+    These are the files that another session has written, truncated, removed or replaced, and those on which the mount's
+    own change was refused, because its later writes relied on that change. A lease that was still held is recalled, so
+    that the restriction eventually ends.
+    """
+    leases = table(state)
+    if not leases.by_id:
+        return
+    is_own = command.stamp != 0 and outcome == FENCED
+    for number in touched(state, command.operation) if is_own else _written(state, command.operation, outcome):
+        for one in leases.covering(number):
+            is_lost = _is_lost(one, command.session, is_own=is_own)
+            if is_lost and not _is_overtaken([one], [number]) and _is_file(state, number):
+                standing = max(one.standing, LeaseStanding.RECALLED)
+                _put(state, replace(one, overtaken=(*one.overtaken, number), standing=standing))
+
+
+def _is_lost(lease: LeaseRecord, session: SessionId, *, is_own: bool) -> bool:
+    """Return whether a lease must record a change: its holder's refused change, or another session's applied one."""
+    if is_own:
+        return lease.session == session and lease.writes
+    return lease.session != session and lease.standing is LeaseStanding.REVOKED
+
+
+def _written(state: State, operation: Operation, outcome: Outcome) -> Iterable[InodeNumber]:
+    if isinstance(outcome, Refused):
+        return ()
+    is_content = isinstance(operation, StoreData) or (
+        isinstance(operation, SetAttributes) and operation.size is not None
+    )
+    return touched(state, operation) if is_content else outcome.orphans
+
+
+def _is_file(state: State, number: InodeNumber) -> bool:
+    inode = state.find_inode(number)
+    return inode is not None and inode.is_regular
+
+
+def use_number(state: State, number: InodeNumber) -> bool:
+    """Consume an inode number reserved by one of the current session's leases. Return False if none has it."""
+    lender = table(state).lender(number)
+    if lender is None or lender.session != state.session or number < lender.next_number:
+        return False
+    _put(state, replace(lender, next_number=InodeNumber(number + 1)))
+    return True
+
+
+def end_those_of(state: State, session: SessionId) -> None:
+    """Remove all leases of a session that is being closed."""
+    for lease in [one.id for one in table(state).by_id.values() if one.session == session]:
+        _remove(state, lease)
+
+
+def perform(state: State, op: OfLeases) -> Done:
+    """Apply a lease command, skipping leases that no longer exist or are not in the expected state."""
+    if isinstance(op, TakeLease):
+        return _take(state, op)
+    for lease in op.ids:
+        record = table(state).by_id.get(lease)
+        if record is not None:
+            _end(state, op, record)
+    return Done()
+
+
+def _end(state: State, op: ReturnLeases | RecallLeases | RevokeLeases, record: LeaseRecord) -> None:
+    match op:
+        case ReturnLeases():
+            if record.session == state.session:
+                _remove(state, record.id)
+        case RecallLeases():
+            if record.standing is LeaseStanding.HELD:
+                _put(state, replace(record, standing=LeaseStanding.RECALLED))
+        case RevokeLeases():
+            if record.standing is LeaseStanding.RECALLED and record.writes:
+                _put(state, replace(record, standing=LeaseStanding.REVOKED))  # acts as a fence until it is returned
+            elif record.standing is LeaseStanding.RECALLED:
+                _remove(state, record.id)
+        case _:
+            assert_never(op)
+
+
+def _take(state: State, op: TakeLease) -> Done:
+    if not state.session or (op.count and not op.writes):
+        raise NamespaceRefusal(errno.EINVAL)
+    leases = table(state)
+    numbers = tuple(number for number in dict.fromkeys(op.numbers) if _is_free(state, number, to_write=op.writes))
+    is_full = len(leases.by_id) >= LEASES_MAX or leases.named + len(numbers) > LEASED_INODES_MAX
+    if not numbers or is_full or state.volume.region:
+        return Done()
+    record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, LeaseStanding.HELD, numbers)
+    if op.count:
+        invariant(op.first >= state.volume.next_number, "N1", op.first)
+        state.volume.next_number = end = InodeNumber(op.first + op.count)
+        record = replace(record, first=op.first, end=end, next_number=op.first)
+    _put(state, record)
+    return Done(value=record.id)
+
+
+def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
+    """Return whether the current session may lease an inode.
+
+    It may not while a conflicting or recalled lease covers the inode, or if the session is fenced from it or already
+    has the maximum number of leases on it.
+    """
+    covering = table(state).covering(number)
+    own = [one for one in covering if one.session == state.session]
+    if len(own) >= _OWN_MAX or any(one.standing is LeaseStanding.REVOKED for one in own):
+        return False
+    if any(one.standing is LeaseStanding.RECALLED or _bars(one, state.session, to_write=to_write) for one in covering):
+        return False
+    return state.find_inode(number) is not None
+
+
+def _put(state: State, record: LeaseRecord) -> None:
+    record = replace(record, changed=state.index)
+    table(state).put(record)
+    state.put(keys.lease(record.id), records.LEASE.encode(record))
+
+
+def _remove(state: State, lease: LeaseId) -> None:
+    table(state).remove(lease)
+    state.delete(keys.lease(lease))

@@ -1,0 +1,191 @@
+"""Data location queries: from a path to its bricks, and from bricks back to paths.
+
+The state must not change during a query, so pass a snapshot. Results are paged or streamed in key order, and memory use
+is bounded by what the caller requests.
+"""
+
+import errno
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.escaping import shown_name
+from dwd.model.ids import ROOT, InodeNumber, SegmentId
+from dwd.model.inode import Inode
+from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.segment import Segment
+from dwd.statemachine.namespace.queries import living_in, lookup
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.state import State
+
+_LINKS_FOLLOWED_MAX: Final = 40  # same as Linux
+_SEGMENTS_KNOWN_MAX: Final = 1 << 16  # segment classifications cached before the cache is cleared
+
+
+@attrs.frozen
+class Portion:
+    """The part of a file stored in one segment, or inline if `segment` is None."""
+
+    segment: Segment | None
+    bytes: int
+    extents: int
+
+
+@attrs.frozen
+class Exposure:
+    """The byte counts of one file, grouped by the classification of their segments."""
+
+    number: InodeNumber
+    bytes: dict[int, int]
+
+
+def _shown(name: bytes) -> str:
+    return f"'{shown_name(name)}'"
+
+
+def resolve(state: State, path: bytes) -> Inode:
+    """Resolve a path from the volume root to an inode, following symbolic links except in the last component.
+
+    Raises:
+        NamespaceRefusal: ENOENT, ENOTDIR or ELOOP; EXDEV for an absolute link, which points outside the volume.
+    """
+    here, waiting, followed = state.inode(ROOT), deque(path.split(b"/")), 0
+    while waiting:
+        name = waiting.popleft()
+        if name in {b"", b"."}:
+            continue
+        if not here.is_directory:
+            raise NamespaceRefusal(
+                errno.ENOTDIR, f"{_shown(path)}: the component before {_shown(name)} is not a directory"
+            )
+        found = state.inode(here.parent) if name == b".." else lookup(state, here.number, name)
+        if found is None:
+            raise NamespaceRefusal(errno.ENOENT, f"{_shown(path)}: no such file or directory in the volume")
+        if not (found.is_symlink and any(waiting)):
+            here = found
+            continue
+        followed += 1
+        if followed > _LINKS_FOLLOWED_MAX:
+            raise NamespaceRefusal(errno.ELOOP, f"{_shown(path)}: too many levels of symbolic links")
+        if found.target.startswith(b"/"):
+            leaves = f"{_shown(name)} is an absolute symbolic link to {_shown(found.target)}, which is not followed"
+            raise NamespaceRefusal(errno.EXDEV, f"{_shown(path)}: {leaves}")
+        waiting.extendleft(reversed(found.target.split(b"/")))
+    return here
+
+
+def portions(state: State, number: InodeNumber, start: int, limit: int) -> tuple[list[Portion], int | None]:
+    """Group up to `limit` extents from offset `start` by segment. Also return the next offset (None at the end)."""
+    page = list(state.extents(number, start, FILE_BYTES_MAX, limit))
+    held: Counter[SegmentId] = Counter()
+    pieces: Counter[SegmentId] = Counter()
+    for extent in (extent for _, extent in page if not extent.missing):
+        held[extent.segment] += extent.length
+        pieces[extent.segment] += 1
+    found = [Portion(state.find_segment(segment), size, pieces[segment]) for segment, size in held.items()]
+    return found, page[-1][0] + 1 if len(page) == limit else None
+
+
+def holders(state: State, segments: Iterable[SegmentId]) -> Iterator[tuple[SegmentId, InodeNumber, int]]:
+    """Yield (segment, inode, byte count) for every file that has data in one of these segments."""
+    for number in segments:
+        segment = state.find_segment(number)
+        if segment is None:
+            continue
+        held: Counter[InodeNumber] = Counter()
+        for move in living_in(state, segment):
+            held[move.number] += move.extent.length
+        for inode, size in held.items():
+            yield number, inode, size
+
+
+def exposures(state: State, judge: Callable[[Segment], int], inline: int) -> Iterator[Exposure]:
+    """Yield the classified byte counts of every file with data, including orphans, in inode order.
+
+    `judge` classifies a segment; `inline` is the class of data stored in the metadata.
+    """
+    known: dict[SegmentId, int | None] = {}
+    current, held = InodeNumber(0), Counter[int]()
+    for key, raw in state.store.range(*keys.table(b"E")):
+        extent = records.EXTENT.decode(raw)
+        number = InodeNumber(keys.number_of(key))
+        if number != current:
+            if held:
+                yield Exposure(current, dict(held))
+            current, held = number, Counter()
+        said = inline if extent.data else _judged(state, extent.segment, judge, known)
+        if said is not None:
+            held[said] += extent.length
+    if held:
+        yield Exposure(current, dict(held))
+
+
+def _judged(
+    state: State, number: SegmentId, judge: Callable[[Segment], int], known: dict[SegmentId, int | None]
+) -> int | None:
+    """Return a segment's cached classification, or None if it has no record, which is left for fsck to report."""
+    if number not in known:
+        if len(known) >= _SEGMENTS_KNOWN_MAX:
+            known.clear()
+        segment = state.find_segment(number)
+        known[number] = None if segment is None else judge(segment)
+    return known[number]
+
+
+def paths(state: State, numbers: Collection[InodeNumber]) -> dict[InodeNumber, bytes]:
+    """Return a path from the root for each inode, omitting unlinked inodes.
+
+    Only directories record their parent, so table D is scanned until all other inodes have been found.
+    """
+    trails = _Trails(state)
+    found: dict[InodeNumber, bytes] = {}
+    sought: set[InodeNumber] = set()
+    for number in numbers:
+        inode = state.find_inode(number)
+        if inode is not None and inode.links and not inode.is_directory:
+            sought.add(number)
+        elif inode is not None and inode.links:
+            found[number] = trails.of(number) or b"/"
+    for parent, name, number in _entries(state, keys.table(b"D")) if sought else ():
+        if number in sought:
+            found[number] = trails.of(parent) + b"/" + name
+            sought.remove(number)
+            if not sought:
+                break
+    return found
+
+
+def _entries(state: State, bounds: tuple[bytes, bytes]) -> Iterator[tuple[InodeNumber, bytes, InodeNumber]]:
+    for key, raw in state.store.range(*bounds):
+        yield InodeNumber(keys.number_of(key)), keys.entry_name(key), records.ENTRY.decode(raw).number
+
+
+class _Trails:
+    """A cache of directory paths. Each directory's name is found once, by scanning its parent."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._known: dict[InodeNumber, tuple[InodeNumber, bytes]] = {}  # full paths would take depth² bytes
+
+    def of(self, number: InodeNumber) -> bytes:
+        """Return a directory's path without a trailing slash: empty for the root, starting with /? for a cycle."""
+        names: list[bytes] = []
+        passed: set[InodeNumber] = set()
+        while number != ROOT:
+            if number in passed:
+                names.append(b"?")
+                break
+            passed.add(number)
+            if number not in self._known:
+                parent = self._state.inode(number).parent
+                self._known[number] = parent, self._name(number, parent)
+            number, name = self._known[number]
+            names.append(name)
+        return b"/".join([b"", *reversed(names)])
+
+    def _name(self, number: InodeNumber, parent: InodeNumber) -> bytes:
+        rows = _entries(self._state, keys.rows_of(b"D", parent))
+        return next((name for _, name, found in rows if found == number), b"?")

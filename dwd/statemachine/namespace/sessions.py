@@ -1,0 +1,187 @@
+"""Mount sessions, which let a retried request receive its original outcome.
+
+A session's outcomes are kept until it reports that it has received them (`answered`), so requests execute exactly once
+across reconnections, crashes and leader changes. A session that runs too far ahead of that watermark is refused, which
+bounds the state kept for it.
+"""
+
+import errno
+from typing import Final
+
+from msgspec.structs import replace
+
+from dwd.model.cluster import NodeStanding
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId
+from dwd.model.invariants import invariant
+from dwd.model.limits import SESSION_OUTCOMES_MAX
+from dwd.model.region import RealmId
+from dwd.statemachine.namespace import leases
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.commands import CloseSession, Command, OpenSession, TakeNumbers
+from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
+from dwd.statemachine.schema.records import SessionRecord
+from dwd.statemachine.schema.state import State
+
+_LAST: Final = RequestNumber((1 << 63) - 1)  # higher than any request number
+_STEP_MAX: Final = 64  # up to this watermark step, keys are computed instead of found by a range scan
+
+# The label of a daemon's own session identifies the commands that it supports. The first label was "daemon". Labels are
+# stored in rows and must not change.
+DAEMON_LABEL: Final = "daemon 10"
+WITH_TURNS: Final = (DAEMON_LABEL,)  # also PutOffCopy
+WITH_CUTS: Final = ("daemon 9", *WITH_TURNS)  # also CopyAnew
+WITH_MIXTURES: Final = ("daemon 8", *WITH_CUTS)  # also RegionRecord.passed
+WITH_AWAITED_SYNCS: Final = ("daemon 7", *WITH_MIXTURES)
+WITH_COVERING: Final = ("daemon 6", *WITH_AWAITED_SYNCS)
+WITH_MISSING_BYTES: Final = ("daemon 5", *WITH_COVERING)
+WITH_MERGING_BY_NAME: Final = ("daemon 4", *WITH_MISSING_BYTES)
+WITH_SETTLING: Final = ("daemon 3", *WITH_MERGING_BY_NAME)
+WITH_LEASES: Final = ("daemon 2", *WITH_SETTLING)  # also GiveWay
+FORGET_LEAST = 32  # minimum number of outcomes dropped at once
+
+
+def find_session(state: State, session: SessionId) -> SessionRecord | None:
+    """Return the record of a session, or None."""
+    record = state.known_sessions.get(session)
+    if record is None and (raw := state.store.get(keys.session(session))) is not None:
+        record = state.known_sessions[session] = records.SESSION.decode(raw)
+    return record
+
+
+def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
+    """Return whether all nodes have one of these labels, and so support a command that would stop an older node.
+
+    A node that has never started may be of any version. Sessions without a node belong to mounts in other regions.
+    """
+    labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon and one.node}
+    nodes = [one.id for one in state.nodes() if one.standing is not NodeStanding.REMOVED]
+    known = {node for node, label in labels if label in knowing}
+    return len(nodes) <= 1 or (known >= set(nodes) and len(known) == len(labels))
+
+
+def all_apply_as(state: State, knowing: tuple[str, ...]) -> bool:
+    """Return all_nodes_are() in a form that is safe inside apply(), where every node must get the same answer.
+
+    An older node does not recognize a newer label, so all nodes must also have the same label.
+    """
+    labels = {one.label for _, one in state.sessions() if one.daemon and one.node}
+    is_alone = sum(one.standing is not NodeStanding.REMOVED for one in state.nodes()) <= 1
+    return all_nodes_are(state, knowing) and (is_alone or len(labels) == 1)
+
+
+def open_session(state: State, op: OpenSession) -> Done:
+    """Open a session. Reopening an existing session moves it to the given node."""
+    known = find_session(state, op.session)
+    if known is None:
+        record = SessionRecord(state.index, op.label, state.time, RequestNumber(1), op.node, op.daemon)
+    elif (known.label, known.daemon) != (op.label, op.daemon):
+        raise NamespaceRefusal(errno.EEXIST)
+    else:
+        record = replace(known, changed=state.index, node=op.node)
+    if known is None or known.node != op.node:
+        state.put_session(op.session, record)
+    return Done()
+
+
+def close_session(state: State, op: CloseSession) -> Done:
+    """Close a session, ending its leases and dropping its outcomes."""
+    leases.end_those_of(state, op.session)
+    rows = _kept(state, op.session, RequestNumber(0), _LAST)
+    for key in (*rows, keys.session(op.session)):
+        state.delete(key)
+    state.newest_requests.pop(op.session, None)
+    state.known_sessions.pop(op.session, None)
+    return Done()
+
+
+def take_numbers(state: State, op: TakeNumbers) -> Done:
+    """Reserve inode numbers for the requesting session. They are never given to another."""
+    record = find_session(state, state.session)
+    if record is None:
+        raise NamespaceRefusal(errno.ESTALE)
+    invariant(op.number >= state.volume.next_number, "N1", op.number)
+    end = InodeNumber(op.number + op.count)
+    state.volume.next_number = end
+    lent = replace(record, changed=state.index, next_number=op.number, numbers_end=end)
+    state.put_session(state.session, lent)
+    return Done(value=op.number)
+
+
+def use_number(state: State, number: InodeNumber) -> None:
+    """Consume an inode number reserved for the current session. Refuse one that is unreserved or already used."""
+    if leases.use_number(state, number):
+        return
+    record = find_session(state, state.session)
+    if record is None or not record.next_number <= number < record.numbers_end:
+        raise NamespaceRefusal(errno.ESTALE)
+    used = replace(record, changed=state.index, next_number=InodeNumber(number + 1))
+    state.put_session(state.session, used)
+
+
+def _kept(state: State, session: SessionId, first: RequestNumber, end: RequestNumber) -> list[bytes]:
+    return [key for key, _ in state.store.range(keys.outcome(session, first), keys.outcome(session, end))]
+
+
+def _outcomes(state: State, session: SessionId, first: RequestNumber, end: RequestNumber) -> list[bytes]:
+    """Return keys that cover every stored outcome of the requests in [first, end)."""
+    if end - first > _STEP_MAX:
+        return _kept(state, session, first, end)
+    return keys.outcomes(session, first, end)
+
+
+def find_outcome(state: State, session: SessionId, request: RequestNumber) -> Outcome | None:
+    """Return the stored outcome of a request, or None.
+
+    Almost every request is newer than all stored outcomes, in which case the store is not read.
+    """
+    if request > _newest(state, session):
+        return None
+    kept = state.store.get(keys.outcome(session, request))
+    return None if kept is None else unpack_outcome(kept)
+
+
+def forget_undone(state: State, realm: RealmId, since: LogIndex) -> None:
+    """Drop the outcomes of changes to a realm after `since`, which were undone, so that retries execute again."""
+    for key, raw in list(state.store.range(*keys.table(b"Q"))):
+        outcome = unpack_outcome(raw)
+        if isinstance(outcome, Done) and any(one.realm == realm and one.changed > since for one in outcome.inodes):
+            state.delete(key)
+
+
+def _newest(state: State, session: SessionId) -> RequestNumber:
+    """Return the highest request number with a stored outcome, or 0 if there is none."""
+    known = state.newest_requests.get(session)
+    if known is None:
+        row = state.store.last(keys.outcome(session, RequestNumber(0)), keys.outcome(session, _LAST))
+        known = RequestNumber(0 if row is None else int.from_bytes(row[0][-8:], "big"))
+        state.newest_requests[session] = known
+    return known
+
+
+def recall(state: State, command: Command) -> Outcome | None:
+    """Return a request's earlier outcome, or None if it is new. Refuse a session that is closed or too far ahead."""
+    kept = find_outcome(state, command.session, command.request)
+    if kept is not None:
+        return kept
+    record = find_session(state, command.session)
+    if record is None or command.request < record.first_kept:
+        return Refused(errno.ESTALE)
+    if command.request - record.first_kept >= SESSION_OUTCOMES_MAX:
+        return Refused(errno.EOVERFLOW)
+    return None
+
+
+def remember(state: State, command: Command, outcome: Outcome) -> None:
+    """Store an outcome, and drop those that the session has received, in batches to save work per command."""
+    record = find_session(state, command.session)
+    if record is None:
+        return
+    state.put(keys.outcome(command.session, command.request), pack_outcome(outcome))
+    if command.request > _newest(state, command.session):
+        state.newest_requests[command.session] = command.request
+    first = command.answered + 1 if command.answered < command.request else command.request
+    if first - record.first_kept >= FORGET_LEAST:
+        for key in _outcomes(state, command.session, record.first_kept, RequestNumber(first)):
+            state.delete(key)
+        state.put_session(command.session, replace(record, changed=state.index, first_kept=first))

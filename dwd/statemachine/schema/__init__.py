@@ -1,0 +1,1 @@
+"""The stored format: commands, keys, records and `State`."""

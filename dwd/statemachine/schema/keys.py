@@ -1,0 +1,301 @@
+"""The key layout of the store.
+
+The first byte identifies the table. Numbers are big-endian, so that keys sort numerically. docs/internals/formats.md lists the
+same tables. The layout of a key never changes.
+"""
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+import xxhash
+
+from dwd.model.ids import BrickId, Epoch, InodeNumber, LeaseId, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
+from dwd.model.region import RealmId, RegionId, Stamp
+
+VOLUME: Final = b"V"
+LOST: Final = b"l"
+BY_NAME: Final = b"m"
+SCRUB: Final = b"C"
+AUTHORITY: Final = b"A"
+COOKIE_ORDINAL_BITS: Final = 7  # a cookie distinguishes up to 128 names with the same hash in one directory
+COOKIE_FIRST: Final = 3  # 0 is the start; 1 and 2 are reserved for the mount's . and ..
+_HASH_BITS: Final = 55
+_HASH_MASK: Final = (1 << _HASH_BITS) - 1
+_SHARE: Final = 2 << 62  # in table W: inode numbers are below this, and directory numbers below half of it
+_NAME: Final = 3 << 62
+
+_number = struct.Struct(">cQ").pack
+_pair = struct.Struct(">cQQ").pack
+_stamp = struct.Struct(">QBQ").pack
+_stamped = struct.Struct(">QBQ").unpack
+_STAMP_BYTES: Final = 17
+
+
+def inode(number: InodeNumber) -> bytes:
+    """Return a key of table I: inodes."""
+    return _number(b"I", number)
+
+
+def name_hash(name: bytes, seed: int) -> int:
+    """Return the 55-bit hash that orders a directory. The per-volume seed prevents deliberate collisions."""
+    return xxhash.xxh3_64_intdigest(name, seed) & _HASH_MASK
+
+
+def first_cookie(hashed: int) -> int:
+    """Return the cookie that resumes after the first name with a given hash."""
+    return (hashed << COOKIE_ORDINAL_BITS) + COOKIE_FIRST
+
+
+def first_cookies(names: Iterable[bytes], seed: int) -> list[int]:
+    """Return first_cookie(name_hash(name)) for each name, avoiding two Python calls per name."""
+    digest = xxhash.xxh3_64_intdigest
+    return [((digest(name, seed) & _HASH_MASK) << COOKIE_ORDINAL_BITS) + COOKIE_FIRST for name in names]
+
+
+def entry(parent: InodeNumber, hashed: int, name: bytes) -> bytes:
+    """Return a key of table D: directory entries, in hash order so that cookies survive concurrent changes."""
+    return _pair(b"D", parent, hashed) + name
+
+
+def named(parent: InodeNumber, name: bytes, seed: int) -> bytes:
+    """Return the entry() key for a name."""
+    return entry(parent, name_hash(name, seed), name)
+
+
+def entries_from(parent: InodeNumber, hashed: int) -> bytes:
+    """Return the lowest key of a directory's entries whose hash is at least `hashed`."""
+    return _pair(b"D", parent, hashed)
+
+
+def entry_name(key: bytes) -> bytes:
+    """Return the name in a key of table D."""
+    return key[17:]
+
+
+def entry_hash(key: bytes) -> int:
+    """Return the hash in a key of table D."""
+    return int.from_bytes(key[9:17], "big")
+
+
+def xattr(number: InodeNumber, name: bytes) -> bytes:
+    """Return a key of table X: extended attributes."""
+    return _number(b"X", number) + name
+
+
+def xattr_name(key: bytes) -> bytes:
+    """Return the name in a key of table X."""
+    return key[9:]
+
+
+def extent(number: InodeNumber, offset: int) -> bytes:
+    """Return a key of table E: extents, by file and offset."""
+    return _pair(b"E", number, offset)
+
+
+def extent_offset(key: bytes) -> int:
+    """Return the file offset in a key of table E or c."""
+    return int.from_bytes(key[9:17], "big")
+
+
+def inline(number: InodeNumber) -> bytes:
+    """Return a key of table B: files with inline data, for the inline mover."""
+    return _number(b"B", number)
+
+
+def missing(number: InodeNumber) -> bytes:
+    """Return a key of table b: files with data that is missing in this region."""
+    return _number(b"b", number)
+
+
+def covered(number: InodeNumber, offset: int) -> bytes:
+    """Return a key of table c: shadowed extents, by file and offset."""
+    return _pair(b"c", number, offset)
+
+
+def segment(number: SegmentId) -> bytes:
+    """Return a key of table S: segments that extents refer to."""
+    return _number(b"S", number)
+
+
+def contents(number: SegmentId) -> bytes:
+    """Return a key of table T: the file ranges packed into each segment."""
+    return _number(b"T", number)
+
+
+def garbage(number: SegmentId) -> bytes:
+    """Return a key of table G: unreferenced segments whose shards are to be removed."""
+    return _number(b"G", number)
+
+
+def orphan(number: InodeNumber) -> bytes:
+    """Return a key of table O: unlinked inodes, kept while they may be open."""
+    return _number(b"O", number)
+
+
+def policy(number: InodeNumber) -> bytes:
+    """Return a key of table P: protection policies set explicitly on a directory or file."""
+    return _number(b"P", number)
+
+
+def brick(number: BrickId) -> bytes:
+    """Return a key of table K: bricks."""
+    return _number(b"K", number)
+
+
+def conversion(number: InodeNumber) -> bytes:
+    """Return a key of table J: conversions in progress, by their top directory or file."""
+    return _number(b"J", number)
+
+
+def arrival(number: InodeNumber) -> bytes:
+    """Return a key of table j: inodes moved under a different protection and awaiting conversion."""
+    return _number(b"j", number)
+
+
+def node(number: NodeId) -> bytes:
+    """Return a key of table N: nodes."""
+    return _number(b"N", number)
+
+
+def token(hashed: bytes) -> bytes:
+    """Return a key of table U: join tokens, by the hash of their secret."""
+    return b"U" + hashed
+
+
+def epoch(number: Epoch) -> bytes:
+    """Return a key of table Y: the node that opened an epoch and those following it."""
+    return _number(b"Y", number)
+
+
+def newest_epoch(number: NodeId) -> bytes:
+    """Return a key of table Z: the latest epoch of each node."""
+    return _number(b"Z", number)
+
+
+def region(number: RegionId) -> bytes:
+    """Return a key of table R: regions."""
+    return _number(b"R", number)
+
+
+def put_off(number: RegionId) -> bytes:
+    """Return a key of table p: primaries whose copies are deferred."""
+    return _number(b"p", number)
+
+
+def sync(number: RegionId) -> bytes:
+    """Return a key of table y: the start of each region's latest full resync from this region."""
+    return _number(b"y", number)
+
+
+def realm(number: RealmId) -> bytes:
+    """Return a key of table H: realms."""
+    return _number(b"H", number)
+
+
+def outbox(index: LogIndex) -> bytes:
+    """Return a key of table F: the outbox, by local log index."""
+    return _number(b"F", index)
+
+
+def witnessed(region: RegionId, index: LogIndex) -> bytes:
+    """Return a key of table w: a witness's copy of each region's outbox."""
+    return _pair(b"w", region, index)
+
+
+def change(stamp: Stamp) -> bytes:
+    """Return a key of table L: active-active changes, in their total order."""
+    return b"L" + _stamp(*msgspec.structs.astuple(stamp))
+
+
+def touch(number: InodeNumber, stamp: Stamp) -> bytes:
+    """Return a key of table W: the changes of table L that touched each inode, in the same order."""
+    return _number(b"W", number) + _stamp(*msgspec.structs.astuple(stamp))
+
+
+def share_of(directory: InodeNumber) -> InodeNumber:
+    """Return the table W number for changes that share a directory (see dwd.statemachine.geo.commutativity)."""
+    return InodeNumber(_SHARE | directory % (_NAME - _SHARE))
+
+
+def shared_by(number: InodeNumber) -> InodeNumber:
+    """Return the directory for a share_of() number, or 0 for any other number."""
+    return InodeNumber(number - _SHARE if _SHARE <= number < _NAME else 0)
+
+
+def name_in(directory: InodeNumber, named: bytes, seed: int) -> InodeNumber:
+    """Return the table W number for changes to one entry name. A collision only causes unnecessary ordering."""
+    return InodeNumber(_NAME | name_hash(inode(directory) + named, seed))
+
+
+def is_name(number: InodeNumber) -> bool:
+    """Return whether a number came from name_in()."""
+    return number >= _NAME
+
+
+def stamp_of(key: bytes) -> Stamp:
+    """Return the stamp at the end of a key of table L or W."""
+    time, region, index = _stamped(key[-_STAMP_BYTES:])
+    return Stamp(time, RegionId(region), LogIndex(index))
+
+
+def name(number: InodeNumber, parent: InodeNumber, named: bytes) -> bytes:
+    """Return a key of table n: the directory entries of each inode in an active-active realm."""
+    return _pair(b"n", number, parent) + named
+
+
+def place_of(key: bytes) -> tuple[InodeNumber, bytes]:
+    """Return the directory and the name in a key of table n."""
+    return InodeNumber(int.from_bytes(key[9:17], "big")), key[17:]
+
+
+def merged(number: InodeNumber) -> bytes:
+    """Return a key of table a: directories that were merged into another."""
+    return _number(b"a", number)
+
+
+def heard(region: RegionId) -> bytes:
+    """Return a key of table h: each region's last reported active-active position."""
+    return _number(b"h", region)
+
+
+def conflict(number: InodeNumber) -> bytes:
+    """Return a key of table x: conflicts, by the inode of the conflict copy."""
+    return _number(b"x", number)
+
+
+def session(number: SessionId) -> bytes:
+    """Return a key of table M: mount sessions."""
+    return b"M" + number
+
+
+def outcome(number: SessionId, request: RequestNumber) -> bytes:
+    """Return a key of table Q: the outcomes of a session's recent requests, for retries."""
+    return b"Q" + number + request.to_bytes(8, "big")
+
+
+def outcomes(number: SessionId, first: RequestNumber, end: RequestNumber) -> list[bytes]:
+    """Return the outcome() key of each request in [first, end)."""
+    prefix = b"Q" + number
+    return [prefix + request.to_bytes(8, "big") for request in range(first, end)]
+
+
+def lease(number: LeaseId) -> bytes:
+    """Return a key of table s: leases held by sessions."""
+    return _number(b"s", number)
+
+
+def number_of(key: bytes) -> int:
+    """Return the number that follows the table letter in a key."""
+    return int.from_bytes(key[1:9], "big")
+
+
+def table(letter: bytes) -> tuple[bytes, bytes]:
+    """Return the start and end keys of a table."""
+    return letter, bytes([letter[0] + 1])
+
+
+def rows_of(letter: bytes, number: int) -> tuple[bytes, bytes]:
+    """Return the start and end keys of one inode's rows in a table such as D, X or E."""
+    return _number(letter, number), _number(letter, number + 1)

@@ -1,0 +1,374 @@
+"""The record types of the store's tables, other than those defined in dwd.model.
+
+Each record begins with the log index of its last change.
+"""
+
+from enum import IntEnum
+from typing import Generic, TypeVar
+
+import msgspec
+
+from dwd.model.ca import RotationStage
+from dwd.model.cluster import Labels, NodeStanding, ReadLevel
+from dwd.model.ids import (
+    BrickId,
+    Epoch,
+    InodeNumber,
+    LeaseId,
+    LogIndex,
+    NodeId,
+    RequestNumber,
+    SegmentId,
+    SessionId,
+    VolumeId,
+)
+from dwd.model.inode import Inode
+from dwd.model.protection import Protection
+from dwd.model.region import NO_REGION, ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding, Seen
+from dwd.model.schedule import Schedule
+from dwd.model.segment import Extent, Placed, Segment
+from dwd.model.topology import Domain, Standing
+
+
+class VolumeRecord(msgspec.Struct, array_like=True):
+    """Table V: the single record of volume counters, modified in place during a command and then stored."""
+
+    changed: LogIndex
+    seed: int  # for name hashes
+    created: int  # ns since 1970
+    epoch: Epoch  # number of daemon starts
+    next_number: int  # greater than every inode number ever used
+    inodes: int  # orphans included
+    stored_bytes: int  # total of the extents in segments
+    inline_bytes: int  # total of the inline extents
+    read_level: ReadLevel = ReadLevel.STRONG  # default for inodes without their own
+    has_read_levels: bool = False  # whether any inode ever had its own
+    region: RegionId = NO_REGION  # this region's id
+    group: bytes = b""  # 16 random bytes, the same in all regions
+    outbox_rows: int = 0
+    outbox_bytes: int = 0  # total size of the row values
+    outbox_after: LogIndex = LogIndex(0)  # rows up to here were dropped; a region behind it needs a full resync
+    clock: int = 0  # ns since 1970: the latest command time; geo-replicated volumes only
+
+    @property
+    def used(self) -> int:
+        """Bytes of file data."""
+        return self.stored_bytes + self.inline_bytes
+
+
+class EntryRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table D: a directory entry."""
+
+    changed: LogIndex
+    number: InodeNumber
+    kind: int  # S_IFMT bits
+
+
+class XattrRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table X: the value of an extended attribute."""
+
+    changed: LogIndex
+    value: bytes
+
+
+class InlineRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table B: a file's count of inline bytes. Table b: its count of missing bytes."""
+
+    changed: LogIndex
+    bytes: int
+
+
+class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table T: the file ranges packed into a segment. Extents only ever shrink within these ranges.
+
+    This is separate from the segment's record, which is rewritten whenever some of its data dies.
+    """
+
+    changed: LogIndex
+    placed: tuple[Placed, ...]
+
+
+class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table O: an orphan."""
+
+    changed: LogIndex
+
+
+class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table M: a session. Outcomes of requests below `first_kept` were received and have been dropped."""
+
+    changed: LogIndex
+    label: str
+    opened: int  # ns since 1970
+    first_kept: RequestNumber
+    node: NodeId = NodeId(0)  # the node it is attached to; 0: opened before multi-node support
+    daemon: bool = False  # the node's own session
+    next_number: InodeNumber = InodeNumber(0)  # first unused reserved inode number
+    numbers_end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive)
+
+
+class LeaseStanding(IntEnum):
+    """The state of a lease."""
+
+    HELD = 1
+    RECALLED = 2  # another client is waiting for it
+    REVOKED = 3  # no longer blocks others; fences its holder's changes until it is returned
+
+
+class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table s: a session's right to cache inodes, or to change them locally."""
+
+    changed: LogIndex
+    id: LeaseId
+    session: SessionId
+    writes: bool
+    standing: LeaseStanding
+    numbers: tuple[InodeNumber, ...]
+    first: InodeNumber = InodeNumber(0)  # first inode number reserved with the lease
+    end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive); 0: none reserved
+    next_number: InodeNumber = InodeNumber(0)  # first unused reserved number
+    overtaken: tuple[InodeNumber, ...] = ()  # files that refuse late writes; all do if over LEASE_INODES_MAX
+
+
+class EpochRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table Y: the node that opened the epochs from this row to the next. A single node has one row."""
+
+    changed: LogIndex
+    node: NodeId
+
+
+class NewestEpochRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table Z: the latest epoch that a node opened."""
+
+    changed: LogIndex
+    epoch: Epoch
+
+
+class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table N: a cluster node."""
+
+    changed: LogIndex
+    id: NodeId
+    name: str
+    address: str  # peer listen address
+    region: str
+    zone: str
+    rack: str
+    standing: NodeStanding
+    witness: bool
+    joined: int  # ns since 1970
+    since: int  # ns since 1970: when it entered this state
+
+    @property
+    def is_present(self) -> bool:
+        """Whether the node has not been removed."""
+        return self.standing is not NodeStanding.REMOVED
+
+    @property
+    def labels(self) -> Labels:
+        """The node's region, zone and rack."""
+        return Labels(self.region, self.zone, self.rack)
+
+    @property
+    def domain(self) -> Domain:
+        """The failure domain of the node's bricks."""
+        return self.labels.domain(self.name)
+
+
+class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table U: a token that admits one node until it expires."""
+
+    changed: LogIndex
+    expires: int  # ns since 1970
+    node: NodeId = NodeId(0)  # the node that joined with it
+    key: bytes = b""  # hash of that node's public key
+
+
+class AuthorityRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table A: the latest rotation of the cluster's certificate authority. Absent before the first rotation."""
+
+    changed: LogIndex
+    stage: RotationStage
+    old: bytes  # PEM certificates, never a private key
+    new: bytes
+    begun: int  # ns since 1970
+    since: int  # ns since 1970: start of the current stage
+
+
+class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table P: a protection set explicitly on an inode, rather than inherited."""
+
+    changed: LogIndex
+    protection: Protection | None  # None: removed from a directory; the row only keeps `previous`
+    previous: Protection | None = None  # the prior policy; None: none; equal to `protection`: reverted
+
+
+class BrickRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table K: a brick."""
+
+    changed: LogIndex
+    id: BrickId
+    uuid: bytes  # from its superblock
+    node: NodeId
+    weight: float  # its relative share of placements
+    standing: Standing
+    domain: str  # failure domain
+    note: str  # reason for its admin state
+    since: int  # ns since 1970: when it entered this state
+
+
+class ConversionState(IntEnum):
+    """The state of a conversion."""
+
+    RUNNING = 1
+    PAUSED = 2
+
+
+class ConversionRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table J: a conversion of everything below an inode to another protection."""
+
+    changed: LogIndex
+    number: InodeNumber
+    protection: Protection | None  # None: the volume default
+    previous: Protection | None  # the prior policy, which a revert restores; equal to `protection`: reverted
+    state: ConversionState
+    started: int  # ns since 1970
+
+
+class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table j: a moved file or directory whose data may not have the protection of its new directory."""
+
+    changed: LogIndex
+    number: InodeNumber
+    parent: InodeNumber
+    time: int  # ns since 1970
+    others: tuple[Protection | None, ...] = ()  # required by the file's other links; None: the volume default
+
+
+class ScrubRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table C: the single record of the current or most recent scrub."""
+
+    changed: LogIndex
+    started: int  # ns since 1970
+    cursor: SegmentId  # every segment up to here has been read
+    finished: int  # ns since 1970; 0: in progress
+    segments: int
+    bytes: int
+    damaged: int  # shards
+
+
+class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table R: a region of the group, which may be the local one."""
+
+    changed: LogIndex
+    id: RegionId
+    name: str
+    addresses: tuple[str, ...]  # listen addresses of its nodes
+    volume: VolumeId
+    authority: bytes  # PEM certificates, never a private key
+    standing: RegionStanding
+    witness: bool
+    joined: int  # ns since 1970
+    applied: LogIndex = LogIndex(0)  # the local cursor in its outbox
+    acked: LogIndex = LogIndex(0)  # its acknowledged cursor in the local outbox
+    torn: bool = False  # partially resynced from it: a full resync must start or finish
+    basis: Seen = ()  # the local version vector when that began
+    copied: tuple[tuple[InodeNumber, LogIndex], ...] = ()  # (inode, index): inodes up to it are as of that index
+    marks: tuple[tuple[LogIndex, LogIndex], ...] = ()  # (its index, local index): history of the cursor
+    limits: Schedule = ()  # bandwidth limits for the link to it
+    merging: bool = False  # even while `torn`, its active-active changes arrive through its outbox rather than as rows
+    passed: tuple[RealmId, ...] = ()  # realms that it claimed as primary while they did not exist here
+    merged: tuple[tuple[RealmId, LogIndex], ...] = ()  # per-realm positions that override the cursor
+
+    @property
+    def is_present(self) -> bool:
+        """Whether the region has not been removed."""
+        return self.standing is not RegionStanding.REMOVED
+
+    @property
+    def has_data(self) -> bool:
+        """Whether the region stores data: it has not been removed and is not a witness."""
+        return self.is_present and not self.witness
+
+
+class RealmRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table H: a realm, which is a subtree with a primary region."""
+
+    changed: LogIndex
+    id: RealmId
+    root: InodeNumber  # 0: dissolved, because a new primary never learned of it
+    home: RegionId
+    epoch: int  # increases with each new primary; the higher epoch wins in every region
+    mode: RealmMode
+    level: GeoLevel
+    forwards: bool  # whether other regions forward changes to the primary or refuse them
+    closed: bool = False  # frozen: accepts no changes while another region catches up to take over
+    above: RealmId = ROOT_REALM  # the enclosing realm
+    former: RegionId = NO_REGION  # the previous primary
+    forked: LogIndex = LogIndex(0)  # the primary's cursor in the previous primary's outbox at promotion
+    reached: LogIndex = LogIndex(
+        0
+    )  # the primary's last outbox entry that changed it here; on the primary, the index of the promotion
+    made: LogIndex = LogIndex(0)  # local log index at which it became known
+    stray: LogIndex | None = None  # local changes after this local index diverge from the primary
+    strays_are_ours: bool = False  # this region was the primary then, so its outbox has all those changes
+    merges: bool = False  # is or was active-active: changes from other regions may still arrive and be merged
+    voters: tuple[RegionId, ...] = ()  # elect a new primary when a majority loses contact; empty: no failover
+    former_voters: tuple[RegionId, ...] = ()  # the previous voters
+    ended: LogIndex = LogIndex(0)  # on the primary: the outbox index at which their voting ended
+    promised: int = 0  # the latest epoch in which this region promised to support a region, possibly itself
+    promised_to: RegionId = NO_REGION  # the region that it supports
+    renewed: LogIndex = LogIndex(0)  # local log index of the latest promise
+
+
+class NameRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table n: one directory entry of an inode in an active-active realm."""
+
+    changed: LogIndex
+    wanted: bytes = b""  # the intended name, if a conflicting entry took it
+
+
+class MergedRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table a: a directory that was merged into another with the same name."""
+
+    changed: LogIndex
+    number: InodeNumber  # the merged directory
+
+
+_T = TypeVar("_T")
+
+
+class Format(Generic[_T]):
+    """The encoder and decoder for one table's values."""
+
+    def __init__(self, kind: type[_T]) -> None:
+        self.decode = msgspec.msgpack.Decoder(kind).decode
+
+    encode = staticmethod(msgspec.msgpack.Encoder().encode)
+
+
+VOLUME = Format(VolumeRecord)
+INODE = Format(Inode)
+ENTRY = Format(EntryRecord)
+XATTR = Format(XattrRecord)
+EXTENT = Format(Extent)
+INLINE = Format(InlineRecord)
+SEGMENT = Format(Segment)
+CONTENTS = Format(ContentsRecord)
+ORPHAN = Format(OrphanRecord)
+SESSION = Format(SessionRecord)
+LEASE = Format(LeaseRecord)
+EPOCH = Format(EpochRecord)
+NEWEST_EPOCH = Format(NewestEpochRecord)
+NODE = Format(NodeRecord)
+TOKEN = Format(TokenRecord)
+AUTHORITY = Format(AuthorityRecord)
+POLICY = Format(PolicyRecord)
+BRICK = Format(BrickRecord)
+CONVERSION = Format(ConversionRecord)
+ARRIVAL = Format(ArrivalRecord)
+SCRUB = Format(ScrubRecord)
+REGION = Format(RegionRecord)
+REALM = Format(RealmRecord)
+NAME = Format(NameRecord)
+MERGED = Format(MergedRecord)

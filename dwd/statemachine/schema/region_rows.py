@@ -1,0 +1,102 @@
+"""Typed access to the region and realm tables."""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.records import RealmRecord, RegionRecord
+from dwd.statemachine.schema.state import State
+
+
+def regions(state: State) -> Iterator[RegionRecord]:
+    """Return all regions in id order, including removed ones and the local one."""
+    return iter(_known(state).values())
+
+
+def _known(state: State) -> dict[RegionId, RegionRecord]:
+    """Return the cached region records. They are few, and every request from another region reads them often."""
+    if state.known_regions is None:
+        found = (records.REGION.decode(raw) for _, raw in state.store.range(*keys.table(b"R")))
+        state.known_regions = {record.id: record for record in found}
+    return state.known_regions
+
+
+def find_region(state: State, number: RegionId) -> RegionRecord | None:
+    """Return the record of a region, or None."""
+    return _known(state).get(number)
+
+
+def is_witness(state: State) -> bool:
+    """Return whether this region is a witness, which votes but stores no data."""
+    record = find_region(state, state.volume.region)
+    return record is not None and record.witness
+
+
+def has_copy_abroad(state: State) -> bool:
+    """Return whether another region also stores the data."""
+    others = (one for one in regions(state) if one.id != state.volume.region)
+    return any(not one.witness and one.standing is not RegionStanding.REMOVED for one in others)
+
+
+def put_region(state: State, record: RegionRecord) -> None:
+    """Store a region record. Open iterators continue over the previous records."""
+    state.known_regions = dict(sorted((_known(state) | {record.id: record}).items()))
+    state.put(keys.region(record.id), records.REGION.encode(record))
+
+
+def moment(region: RegionRecord, index: LogIndex) -> LogIndex:
+    """Return the latest known local index at which the cursor in a region's outbox was at most `index`."""
+    return max((ours for its, ours in region.marks if its <= index), default=LogIndex(0))
+
+
+def realms(state: State) -> dict[RealmId, RealmRecord]:
+    """Return the cached realm records, which every change consults. The caller must not modify the result."""
+    if state.known_realms is None:
+        found = (records.REALM.decode(raw) for _, raw in state.store.range(*keys.table(b"H")))
+        state.known_realms = {record.id: record for record in found}
+    return state.known_realms
+
+
+def put_realm(state: State, record: RealmRecord) -> None:
+    """Store a realm record."""
+    known = realms(state).get(record.id)
+    if record.mode is RealmMode.ACTIVE_ACTIVE or (known is not None and known.merges):
+        record = replace(record, merges=True)
+    if known is not None and known.renewed > record.renewed:
+        record = replace(
+            record, promised=known.promised, promised_to=known.promised_to, renewed=known.renewed
+        )  # no update to the realm cancels this region's promise
+    realms(state)[record.id] = record
+    state.put(keys.realm(record.id), records.REALM.encode(record))
+
+
+def end_merging(state: State, record: RealmRecord) -> RealmRecord:
+    """Revert a realm to single-primary, because the primary that made it active-active had been replaced."""
+    single = realms(state)[record.id] = replace(record, changed=state.index, mode=RealmMode.HOME, merges=False)
+    put_realm(state, single)
+    return single
+
+
+def is_copied(state: State, realm: RealmRecord) -> bool:
+    """Return whether a full resync must replace a realm's local rows. This is rare for an active-active realm."""
+    home = find_region(state, realm.home)
+    return home is not None and home.torn and not (realm.merges and home.merging)
+
+
+def realm_of(state: State, number: InodeNumber) -> RealmId:
+    """Return the realm of an inode, or the root realm if the inode does not exist."""
+    inode = state.find_inode(number)
+    return ROOT_REALM if inode is None else inode.realm
+
+
+def is_leased(realm: RealmRecord) -> bool:
+    """Return whether the primary needs a lease to acknowledge: the realm has voters, or former ones may be active."""
+    return bool(realm.voters or realm.former_voters)
+
+
+def is_promised(realm: RealmRecord) -> bool:
+    """Return whether acknowledged changes in a realm must survive the loss of its primary."""
+    return realm.level >= GeoLevel.QUORUM or is_leased(realm)

@@ -1,0 +1,452 @@
+"""Typed access to the store, for queries and for commands being applied.
+
+Every stored record carries the log index of the command that wrote it.
+"""
+
+import errno
+from collections.abc import Iterator
+from functools import lru_cache
+
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
+from dwd.model.inode import Inode
+from dwd.model.invariants import invariant
+from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
+from dwd.model.region import NO_REGION, RealmId, RegionId
+from dwd.model.segment import Extent, Placed, Segment
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.lease_table import LeaseTable
+from dwd.statemachine.schema.records import (
+    AuthorityRecord,
+    BrickRecord,
+    ContentsRecord,
+    ConversionRecord,
+    EntryRecord,
+    EpochRecord,
+    InlineRecord,
+    NameRecord,
+    NewestEpochRecord,
+    NodeRecord,
+    OrphanRecord,
+    PolicyRecord,
+    RealmRecord,
+    RegionRecord,
+    ScrubRecord,
+    SessionRecord,
+    TokenRecord,
+    VolumeRecord,
+    XattrRecord,
+)
+from dwd.statemachine.schema.store import Store
+from dwd.statemachine.schema.undo import Undo
+
+
+class State:
+    """The namespace state that queries read and apply() changes."""
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self.index = LogIndex(0)  # of the current command
+        self.time = 0  # of the current command, used for file timestamps
+        self.logged = 0  # its log time; decreases only after a large clock error, and never with regions
+        self.session = SessionId(b"")  # the session that requested it
+        self.origin = NO_REGION  # the region that shipped it; NO_REGION: local
+        self.writes = 0  # incremented by every write; a refusal must leave it unchanged
+        self.weak_segments = 0  # counts segments stored below their intended protection; no command reads it
+        self.policies_set = 0  # counts policy updates; no command reads it
+        self.newest_requests: dict[SessionId, RequestNumber] = {}  # lazy cache of table Q
+        self.known_sessions: dict[SessionId, SessionRecord] = {}  # lazy cache of table M
+        self._converting: set[InodeNumber] | None = None  # cache of table J
+        self._bare: dict[InodeNumber, int] = {}  # cache: offset below which an orphan has no extents left
+        self.known_realms: dict[RealmId, RealmRecord] | None = (
+            None  # cache of table H (dwd.statemachine.schema.region_rows)
+        )
+        self.known_regions: dict[RegionId, RegionRecord] | None = None  # cache of table R
+        self.known_leases: LeaseTable | None = None  # cache of table s (dwd.statemachine.namespace.leases)
+        self.undo: Undo | None = None  # undo log of the current command, if it may be rolled back
+        self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
+        self.volume = self._read_volume()
+
+    def _read_volume(self) -> VolumeRecord:
+        raw = self.store.get(keys.VOLUME)
+        return records.VOLUME.decode(raw) if raw is not None else VolumeRecord(*[0] * 8)  # type: ignore[arg-type]
+
+    def reload(self) -> None:
+        """Drop all caches after the contents of the store have been replaced."""
+        self.newest_requests.clear()
+        self.known_sessions.clear()
+        self._converting = None
+        self._bare.clear()
+        self.known_realms = self.known_regions = self.known_leases = None
+        self.volume = self._read_volume()
+
+    @property
+    def exists(self) -> bool:
+        """Whether the volume has been created."""
+        return self.volume.next_number > 0
+
+    def begin(self, index: LogIndex, logged: int, stamp: int, session: SessionId) -> None:
+        """Set the context for the next command."""
+        self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
+
+    def put_volume(self) -> None:
+        """Store the volume record."""
+        self.volume.changed = self.index
+        self.put(keys.VOLUME, records.VOLUME.encode(self.volume))
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Store a row."""
+        self.writes += 1
+        if self.undo is not None:
+            self.undo.note(self.store, key)
+        self.store.put(key, value)
+
+    def delete(self, key: bytes) -> None:
+        """Remove a row."""
+        self.writes += 1
+        if self.undo is not None:
+            self.undo.note(self.store, key)
+        self.store.delete(key)
+
+    # Inodes
+
+    def find_inode(self, number: InodeNumber) -> Inode | None:
+        """Return an inode, linked or orphaned, or None."""
+        raw = self.store.get(keys.inode(number))
+        return None if raw is None else records.INODE.decode(raw)
+
+    def inode(self, number: InodeNumber) -> Inode:
+        """Return an inode. Raises NamespaceRefusal(ENOENT) if it does not exist."""
+        found = self.find_inode(number)
+        if found is None:
+            raise NamespaceRefusal(errno.ENOENT)
+        return found
+
+    def directory(self, number: InodeNumber) -> Inode:
+        """Return a linked directory. Raises NamespaceRefusal (ENOENT or ENOTDIR) otherwise."""
+        found = self.inode(number)
+        if not found.is_directory:
+            raise NamespaceRefusal(errno.ENOTDIR)
+        if found.links == 0:
+            raise NamespaceRefusal(errno.ENOENT)
+        return found
+
+    def put_inode(self, inode: Inode) -> Inode:
+        """Store an inode as given and return it."""
+        self.put(keys.inode(inode.number), records.INODE.encode(inode))
+        return inode
+
+    def change(self, inode: Inode, **fields: object) -> Inode:
+        """Store an inode with some fields replaced and return it."""
+        return self.put_inode(replace(inode, changed=self.index, **fields))
+
+    # Entries
+
+    def find_entry(self, parent: InodeNumber, name: bytes) -> EntryRecord | None:
+        """Return a directory entry, or None."""
+        if self.undo is not None:
+            self.undo.names.add((parent, name))
+        raw = self.store.get(self._entry_key(parent, name, self.volume.seed))
+        return None if raw is None else records.ENTRY.decode(raw)
+
+    def entry(self, parent: InodeNumber, name: bytes) -> EntryRecord:
+        """Return a directory entry. Raises NamespaceRefusal(ENOENT) if it does not exist."""
+        found = self.find_entry(parent, name)
+        if found is None:
+            raise NamespaceRefusal(errno.ENOENT)
+        return found
+
+    def put_entry(self, parent: InodeNumber, name: bytes, inode: Inode) -> None:
+        """Store a directory entry that refers to `inode`."""
+        record = EntryRecord(self.index, inode.number, inode.kind)
+        if self.undo is not None:
+            self._forget_name(parent, name)
+            self.put(keys.name(inode.number, parent, name), records.NAME.encode(NameRecord(self.index)))
+        self.put(self._entry_key(parent, name, self.volume.seed), records.ENTRY.encode(record))
+
+    def delete_entry(self, parent: InodeNumber, name: bytes) -> None:
+        """Remove a directory entry."""
+        if self.undo is not None:
+            self._forget_name(parent, name)
+        self.delete(self._entry_key(parent, name, self.volume.seed))
+
+    def _forget_name(self, parent: InodeNumber, name: bytes) -> None:
+        there = self.find_entry(parent, name)
+        if there is not None:
+            self.delete(keys.name(there.number, parent, name))
+
+    # Extended attributes
+
+    def find_xattr(self, number: InodeNumber, name: bytes) -> bytes | None:
+        """Return the value of an extended attribute, or None."""
+        raw = self.store.get(keys.xattr(number, name))
+        return None if raw is None else records.XATTR.decode(raw).value
+
+    def put_xattr(self, number: InodeNumber, name: bytes, value: bytes) -> None:
+        """Store an extended attribute."""
+        self.put(keys.xattr(number, name), records.XATTR.encode(XattrRecord(self.index, value)))
+
+    # Extents and segments
+
+    def extents(self, number: InodeNumber, start: int, end: int, limit: int = 0) -> Iterator[tuple[int, Extent]]:
+        """Yield (offset, extent) for the extents that begin in [start, end)."""
+        for key, raw in self.store.range(keys.extent(number, start), keys.extent(number, end), limit):
+            yield keys.extent_offset(key), records.EXTENT.decode(raw)
+
+    def last_extent(self, number: InodeNumber) -> tuple[int, Extent] | None:
+        """Return a file's last extent with its offset, or None."""
+        return self._last_extent(keys.extent(number, 0), keys.extent(number, 1 << 63))
+
+    def extent_at(self, number: InodeNumber, offset: int) -> tuple[int, Extent] | None:
+        """Return the last extent that begins at or before `offset`, searching back at most one segment length."""
+        exact = self.find_extent(number, offset)  # much faster, and rewrites usually use the same offsets
+        if exact is not None:
+            return offset, exact
+        first = max(0, offset - SEGMENT_BYTES_MAX + 1)
+        return self._last_extent(keys.extent(number, first), keys.extent(number, offset))
+
+    def _last_extent(self, start: bytes, end: bytes) -> tuple[int, Extent] | None:
+        row = self.store.last(start, end)
+        return None if row is None else (keys.extent_offset(row[0]), records.EXTENT.decode(row[1]))
+
+    def is_reaped_in_part(self, number: InodeNumber) -> bool:
+        """Return whether this node knows that an orphan is partly reaped. Other nodes may know of others."""
+        return number in self._bare
+
+    def extents_to_reap(self, number: InodeNumber, count: int) -> list[tuple[int, Extent]]:
+        """Return the next extents of an orphan, skipping the part already reaped. The caller must remove them all."""
+        rows = list(self.extents(number, self._bare.get(number, 0), FILE_BYTES_MAX, count))
+        if len(rows) == count:
+            self._bare[number] = rows[-1][0] + 1
+        else:
+            self._bare.pop(number, None)
+        return rows
+
+    def find_extent(self, number: InodeNumber, offset: int) -> Extent | None:
+        """Return the extent that begins at `offset`, or None."""
+        raw = self.store.get(keys.extent(number, offset))
+        return None if raw is None else records.EXTENT.decode(raw)
+
+    def put_extent(self, number: InodeNumber, offset: int, extent: Extent) -> None:
+        """Store an extent."""
+        if self._bare:
+            self._bare.pop(number, None)
+        self.put(keys.extent(number, offset), records.EXTENT.encode(replace(extent, changed=self.index)))
+
+    def segments_end(self) -> SegmentId:
+        """Return the highest segment id in use plus one. Each node has its own ids, so a newer one may be lower."""
+        row = self.store.last(*keys.table(b"S"))
+        return SegmentId(1 if row is None else records.SEGMENT.decode(row[1]).id + 1)
+
+    def find_segment(self, number: SegmentId) -> Segment | None:
+        """Return the record of a segment that is in use, or None."""
+        raw = self.store.get(keys.segment(number))
+        return None if raw is None else records.SEGMENT.decode(raw)
+
+    def names_segment(self, number: SegmentId) -> bool:
+        """Return whether a segment has a record, either in use or as garbage."""
+        get = self.store.get
+        return get(keys.segment(number)) is not None or get(keys.garbage(number)) is not None
+
+    def segments(self, letter: bytes) -> Iterator[Segment]:
+        """Yield all segments of table S (in use) or G (garbage)."""
+        for _, raw in self.store.range(*keys.table(letter)):
+            yield records.SEGMENT.decode(raw)
+
+    @property
+    def has_garbage(self) -> bool:
+        """Whether any unreferenced segment still has shards to be removed."""
+        return any(self.store.range(*keys.table(b"G"), 1))
+
+    def put_segment(self, segment: Segment) -> None:
+        """Store a segment record, moving it to the garbage table if it has no live data."""
+        invariant(segment.live >= 0, "N3", segment)
+        kept = records.SEGMENT.encode(replace(segment, changed=self.index))
+        self.put((keys.segment if segment.live else keys.garbage)(segment.id), kept)
+        if not segment.live:
+            self.delete(keys.segment(segment.id))
+            self.delete(keys.contents(segment.id))
+
+    def put_contents(self, number: SegmentId, placed: tuple[Placed, ...]) -> None:
+        """Store the file ranges packed into a segment."""
+        self.put(keys.contents(number), records.CONTENTS.encode(ContentsRecord(self.index, placed)))
+
+    def contents(self, number: SegmentId) -> tuple[Placed, ...]:
+        """Return the file ranges packed into a segment that is in use."""
+        raw = self.store.get(keys.contents(number))
+        return () if raw is None else records.CONTENTS.decode(raw).placed
+
+    def named_at(self, number: SegmentId) -> LogIndex:
+        """Return the log index at which data of a segment in use was last added to a file."""
+        raw = self.store.get(keys.contents(number))
+        return self.volume.changed if raw is None else records.CONTENTS.decode(raw).changed
+
+    def inline_bytes(self, number: InodeNumber) -> int:
+        """Return the number of inline bytes in a file."""
+        raw = self.store.get(keys.inline(number))
+        return 0 if raw is None else records.INLINE.decode(raw).bytes
+
+    def put_inline_bytes(self, number: InodeNumber, count: int) -> None:
+        """Store a file's inline byte count. A count of 0 removes the row."""
+        if count:
+            self.put(keys.inline(number), records.INLINE.encode(InlineRecord(self.index, count)))
+        else:
+            self.delete(keys.inline(number))
+
+    # Orphans
+
+    def put_orphan(self, number: InodeNumber) -> None:
+        """Record that an inode lost its last link."""
+        self.put(keys.orphan(number), records.ORPHAN.encode(OrphanRecord(self.index)))
+
+    def is_orphan(self, number: InodeNumber) -> bool:
+        """Return whether an inode has lost its last link and has not been reaped yet."""
+        return self.store.get(keys.orphan(number)) is not None
+
+    def orphans(self) -> Iterator[InodeNumber]:
+        """Yield all orphans."""
+        for key, _ in self.store.range(*keys.table(b"O")):
+            yield InodeNumber(keys.number_of(key))
+
+    # Policies and conversions
+
+    def policy(self, number: InodeNumber) -> PolicyRecord | None:
+        """Return an inode's policy record, or None."""
+        raw = self.store.get(keys.policy(number))
+        return None if raw is None else records.POLICY.decode(raw)
+
+    def policies(self) -> Iterator[tuple[InodeNumber, PolicyRecord]]:
+        """Yield all policy records with their inodes."""
+        for key, raw in self.store.range(*keys.table(b"P")):
+            yield InodeNumber(keys.number_of(key)), records.POLICY.decode(raw)
+
+    def put_policy(self, number: InodeNumber, record: PolicyRecord) -> None:
+        """Store a policy."""
+        self.policies_set += 1
+        self.put(keys.policy(number), records.POLICY.encode(record))
+
+    def conversions(self) -> Iterator[ConversionRecord]:
+        """Yield all conversions."""
+        for _, raw in self.store.range(*keys.table(b"J")):
+            yield records.CONVERSION.decode(raw)
+
+    def conversion(self, number: InodeNumber) -> ConversionRecord | None:
+        """Return the conversion rooted at an inode, or None."""
+        if number not in self.converting:
+            return None
+        raw = self.store.get(keys.conversion(number))
+        return None if raw is None else records.CONVERSION.decode(raw)
+
+    def put_conversion(self, record: ConversionRecord) -> None:
+        """Store a conversion."""
+        self.converting.add(record.number)
+        self.put(keys.conversion(record.number), records.CONVERSION.encode(record))
+
+    def drop_conversion(self, number: InodeNumber) -> None:
+        """Delete a conversion if it exists."""
+        if number in self.converting:
+            self.converting.remove(number)
+            self.delete(keys.conversion(number))
+
+    @property
+    def converting(self) -> set[InodeNumber]:
+        """The inodes in table J, cached because they are few and every unlink checks them."""
+        if self._converting is None:
+            self._converting = {record.number for record in self.conversions()}
+        return self._converting
+
+    # Bricks and the scrub
+
+    def bricks(self) -> Iterator[BrickRecord]:
+        """Yield all bricks in id order, including removed ones."""
+        for _, raw in self.store.range(*keys.table(b"K")):
+            yield records.BRICK.decode(raw)
+
+    def find_brick(self, number: BrickId) -> BrickRecord | None:
+        """Return the record of a brick, or None."""
+        raw = self.store.get(keys.brick(number))
+        return None if raw is None else records.BRICK.decode(raw)
+
+    def put_brick(self, record: BrickRecord) -> None:
+        """Store a brick record."""
+        self.put(keys.brick(record.id), records.BRICK.encode(record))
+
+    def scrub(self) -> ScrubRecord | None:
+        """Return the current or most recent scrub, or None before the first."""
+        raw = self.store.get(keys.SCRUB)
+        return None if raw is None else records.SCRUB.decode(raw)
+
+    def put_scrub(self, record: ScrubRecord) -> None:
+        """Store scrub progress."""
+        self.put(keys.SCRUB, records.SCRUB.encode(record))
+
+    # Nodes, tokens and epochs
+
+    def nodes(self) -> Iterator[NodeRecord]:
+        """Yield all nodes in id order, including removed ones."""
+        for _, raw in self.store.range(*keys.table(b"N")):
+            yield records.NODE.decode(raw)
+
+    def find_node(self, number: NodeId) -> NodeRecord | None:
+        """Return the record of a node, or None."""
+        raw = self.store.get(keys.node(number))
+        return None if raw is None else records.NODE.decode(raw)
+
+    def put_node(self, record: NodeRecord) -> None:
+        """Store a node record."""
+        self.put(keys.node(record.id), records.NODE.encode(record))
+
+    def tokens(self) -> Iterator[tuple[bytes, TokenRecord]]:
+        """Yield (key, record) for all stored tokens, some of which may have expired."""
+        for key, raw in self.store.range(*keys.table(b"U")):
+            yield key, records.TOKEN.decode(raw)
+
+    def find_token(self, hashed: bytes) -> TokenRecord | None:
+        """Return the record of a token, or None."""
+        raw = self.store.get(keys.token(hashed))
+        return None if raw is None else records.TOKEN.decode(raw)
+
+    def put_token(self, hashed: bytes, record: TokenRecord) -> None:
+        """Store a token."""
+        self.put(keys.token(hashed), records.TOKEN.encode(record))
+
+    def authority(self) -> AuthorityRecord | None:
+        """Return the state of the latest CA rotation, or None if the CA has never been rotated."""
+        raw = self.store.get(keys.AUTHORITY)
+        return None if raw is None else records.AUTHORITY.decode(raw)
+
+    def put_authority(self, record: AuthorityRecord) -> None:
+        """Store the state of a CA rotation."""
+        self.put(keys.AUTHORITY, records.AUTHORITY.encode(record))
+
+    def epoch_row(self, epoch: Epoch) -> EpochRecord | None:
+        """Return the row that covers an epoch, or None if the epoch predates multi-node support."""
+        row = self.store.last(keys.epoch(Epoch(0)), keys.epoch(Epoch(epoch + 1)))
+        return None if row is None else records.EPOCH.decode(row[1])
+
+    def put_epoch(self, epoch: Epoch, node: NodeId) -> None:
+        """Record that the epochs from `epoch` on belong to a node."""
+        self.put(keys.epoch(epoch), records.EPOCH.encode(EpochRecord(self.index, node)))
+
+    def newest_epoch(self, node: NodeId) -> Epoch | None:
+        """Return the latest epoch that a node opened, or None."""
+        raw = self.store.get(keys.newest_epoch(node))
+        return None if raw is None else records.NEWEST_EPOCH.decode(raw).epoch
+
+    def put_newest_epoch(self, node: NodeId, epoch: Epoch) -> None:
+        """Store a node's latest epoch."""
+        self.put(keys.newest_epoch(node), records.NEWEST_EPOCH.encode(NewestEpochRecord(self.index, epoch)))
+
+    # Sessions
+
+    def sessions(self) -> Iterator[tuple[SessionId, SessionRecord]]:
+        """Yield all open sessions, of both mounts and daemons."""
+        for key, raw in self.store.range(*keys.table(b"M")):
+            yield SessionId(key[1:]), records.SESSION.decode(raw)
+
+    def put_session(self, session: SessionId, record: SessionRecord) -> None:
+        """Store a session record."""
+        self.known_sessions[session] = record
+        self.put(keys.session(session), records.SESSION.encode(record))

@@ -1,0 +1,1 @@
+"""The admin protocol, with one module per command group."""

@@ -1,0 +1,171 @@
+"""Admin commands for creating a cluster and managing its nodes and leadership."""
+
+from typing import Annotated, Final, Literal
+
+from dwd.model.tiers import Availability, Tier
+from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, argument, option
+from dwd.wire.admin.reports_cluster import (
+    InitReport,
+    JoinReport,
+    NodeListReport,
+    NodeReport,
+    OkToStopReport,
+    ReadLevelReport,
+    TokenReport,
+    TransferReport,
+)
+
+_DRY_RUN: Final = "show what would be done, without doing it"
+_NAME: Final = "node name: 1 to 64 letters, digits, '.', '_' or '-'"
+_LISTEN: Final = "HOST:PORT to listen on for connections from other nodes"
+_ADDRESS: Final = "HOST:PORT to advertise to other nodes; required if --listen is a wildcard address"
+_BRICK: Final = "an empty or nonexistent directory, ideally on its own disk; repeat for each brick"
+_NODE: Final = "node name or id"
+
+
+class InitRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd init`."""
+
+    name: Annotated[str, option(_NAME)]
+    listen: Annotated[str, option(_LISTEN)]
+    address: Annotated[str, option(_ADDRESS)] = ""
+    region: Annotated[str, option("the node's region")] = "default"
+    zone: Annotated[str, option("the node's zone within the region")] = "default"
+    rack: Annotated[str, option("the node's rack within the zone")] = "default"
+    brick: Annotated[tuple[str, ...], option(_BRICK)] = ()
+    protection: Annotated[str, option("protection mode: None, Replica2, Replica3, 4+2, ...")] = ""
+    tier: Annotated[str, option(", ".join(Tier))] = ""
+    availability: Annotated[str, option(", ".join(Availability))] = ""
+
+
+class JoinCommand(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd join`."""
+
+    name: Annotated[str, option(_NAME)]
+    listen: Annotated[str, option(_LISTEN)]
+    token: Annotated[str, option("the token printed by `dwd token create`")]
+    address: Annotated[str, option(_ADDRESS)] = ""
+    region: Annotated[str, option("the node's region")] = "default"
+    zone: Annotated[str, option("the node's zone within the region")] = "default"
+    rack: Annotated[str, option("the node's rack within the zone")] = "default"
+    brick: Annotated[tuple[str, ...], option(_BRICK)] = ()
+    witness: Annotated[
+        bool, option("join as a witness, which votes but has no bricks or mounts; a tiebreaker for two nodes")
+    ] = False
+
+
+class TokenCreateRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd token create`."""
+
+    expires: Annotated[float, option("token lifetime in seconds (default: one day)")] = 86_400.0
+    listen: Annotated[
+        str, option("HOST:PORT to listen on if this node is not listening yet (default: chosen automatically)")
+    ] = ""
+
+
+class NodeListRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd node ls`."""
+
+
+class NodeDrainRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd node drain`."""
+
+    node: Annotated[str, argument(_NODE)]
+    force: Annotated[bool, option("proceed even if some data would have reduced protection or could not be moved")] = (
+        False
+    )
+    dry_run: Annotated[bool, option(_DRY_RUN)] = False
+
+    @property
+    def endangers(self) -> bool:
+        """True only if --force overrides the safety checks."""
+        return self.force and not self.dry_run
+
+
+class NodeUndrainRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd node undrain`."""
+
+    node: Annotated[str, argument(_NODE)]
+
+
+class NodeRemoveRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd node remove`."""
+
+    node: Annotated[str, argument(_NODE)]
+    force: Annotated[
+        bool, option("remove the node even if its bricks still hold shards; --dry-run shows the impact")
+    ] = False
+    dry_run: Annotated[bool, option(_DRY_RUN)] = False
+
+    @property
+    def endangers(self) -> bool:
+        """True only with --force, without which only a node that holds no data is removed."""
+        return self.force and not self.dry_run
+
+
+class NodeTransferRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd node transfer`."""
+
+    node: Annotated[
+        str, argument("name or id of the new leader (default: the best candidate among the other nodes)")
+    ] = ""
+
+
+class OkToStopRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd node ok-to-stop`."""
+
+    node: Annotated[tuple[str, ...], argument("names or ids of the nodes to be stopped together")]
+
+
+class ReadLevelRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd read-level`."""
+
+    path: Annotated[str, argument("a file or directory; / is the whole volume", PathKind.VOLUME)]
+    level: Annotated[
+        Literal["", "strong", "quorum", "local", "eventual", "default"],
+        argument(
+            "strong, quorum, local, eventual, or default to use the volume's level; omit to show the current level"
+        ),
+    ] = ""
+
+
+INIT: Final = Verb(
+    "init", "create a volume on the first node of a cluster; start it with `dwd serve`",
+    InitRequest, InitReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+JOIN: Final = Verb(
+    "join", "join a running cluster as a new node, using an empty data directory; start it with `dwd serve`",
+    JoinCommand, JoinReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+TOKEN_CREATE: Final = Verb(
+    "token create", "print a token that lets one node join; starts listening for peers if necessary",
+    TokenCreateRequest, TokenReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+NODE_LS: Final = Verb(
+    "node ls", "list nodes with their admin state, role and lag, and show the leader, term and log position",
+    NodeListRequest, NodeListReport, Permission.OBSERVE, AuditClass.NONE,
+)  # fmt: skip
+NODE_DRAIN: Final = Verb(
+    "node drain", "move all data off a node's bricks and transfer leadership away from it",
+    NodeDrainRequest, NodeReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+)  # fmt: skip
+NODE_UNDRAIN: Final = Verb(
+    "node undrain", "return a draining node to service",
+    NodeUndrainRequest, NodeReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+NODE_REMOVE: Final = Verb(
+    "node remove", "remove a drained or lost node from the cluster; its id is never reused",
+    NodeRemoveRequest, NodeReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+)  # fmt: skip
+NODE_TRANSFER: Final = Verb(
+    "node transfer", "transfer leadership to a node",
+    NodeTransferRequest, TransferReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+NODE_OK_TO_STOP: Final = Verb(
+    "node ok-to-stop", "check whether nodes can be stopped safely; exit code 1 if not",
+    OkToStopRequest, OkToStopReport, Permission.OBSERVE, AuditClass.NONE,
+)  # fmt: skip
+READ_LEVEL: Final = Verb(
+    "read-level", "show or set the read consistency level of a file or directory tree",
+    ReadLevelRequest, ReadLevelReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+)  # fmt: skip

@@ -1,0 +1,86 @@
+"""The definition of an admin command: its request and response types, permission and audit class.
+
+A request's fields are the command-line options. Each has a description; argument() instead of option() makes it
+positional. File names are escaped by dwd.model.escaping.
+"""
+
+import enum
+from typing import Generic, TypeAlias, TypeVar
+
+import attrs
+import msgspec
+
+from dwd.wire.admin.reports import Report
+
+
+class Permission(enum.IntEnum):
+    """The permission that a command requires. Each level includes the lower ones."""
+
+    OBSERVE = 1  # view state
+    OPERATE = 2  # start work on the node, without lasting changes
+    OWN = 3  # everything
+
+
+class AuditClass(enum.StrEnum):
+    """The effect of a command, as recorded in the audit log."""
+
+    NONE = "none"
+    READ = "read"
+    CHANGE = "change"
+    DESTRUCTIVE = "destructive"  # the command line asks for confirmation
+
+
+class PathKind(enum.StrEnum):
+    """The kind of a path argument, which determines how the command line resolves it."""
+
+    VOLUME = "volume"  # relative to the volume's root; the user may also give a path on a mount
+    FOLDER = "folder"  # a path on the daemon's host
+
+
+def option(description: str, path: PathKind | None = None) -> msgspec.Meta:
+    """Return the annotation for a field that is given as --name."""
+    return msgspec.Meta(description=description, extra=None if path is None else {"path": path})
+
+
+def argument(description: str, path: PathKind | None = None) -> msgspec.Meta:
+    """Return the annotation for a positional field."""
+    return msgspec.Meta(description=description, extra={"positional": True, "path": path})
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The base class of all admin requests."""
+
+    @property
+    def endangers(self) -> bool:
+        """Whether this request may lose data or reduce redundancy, and so needs confirmation."""
+        return False
+
+    @property
+    def risk(self) -> str:
+        """The risk, as a phrase that follows the command name in a sentence."""
+        return "may lose data or reduce redundancy"
+
+
+RequestT_co = TypeVar("RequestT_co", bound=Request, covariant=True)
+ReportT_co = TypeVar("ReportT_co", bound=Report, covariant=True)
+
+
+@attrs.frozen
+class Verb(Generic[RequestT_co, ReportT_co]):
+    """The definition of one admin command."""
+
+    name: str  # as typed on the command line, such as "volume show"
+    summary: str
+    request: type[RequestT_co]
+    report: type[ReportT_co]
+    permission: Permission
+    audit: AuditClass
+    streams: bool = False  # long-running: reports progress, and stops waiting if the caller disconnects
+
+    @property
+    def words(self) -> tuple[str, ...]:
+        """The words of the command name."""
+        return tuple(self.name.split())
+
+
+AnyVerb: TypeAlias = Verb[Request, Report]

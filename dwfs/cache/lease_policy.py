@@ -1,0 +1,109 @@
+"""Policy for which leases to request. Pure; times are seconds on a single clock.
+
+A lease costs one log entry; a conflict costs three more and delays the other mount. A read lease is therefore requested
+only for an inode seen unchanged twice, some time apart, and a write lease only for an inode changed twice. After a
+write lease is recalled or denied, requests for it back off exponentially, so two mounts that contend for a directory
+soon work as if there were no leases.
+
+Each table holds at most _REMEMBERED_MAX inodes; the older half is then evicted.
+"""
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final, TypeVar
+
+from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.inode import Inode
+from dwd.model.limits import LEASE_INODES_MAX
+from dwd.statemachine.schema.lease_commands import TakeLease
+
+UNCHANGED_S: Final = 0.25  # an inode unchanged for this long is worth a read lease
+BUSY_S: Final = 0.02  # minimum gap between two changes; a program's few changes to one inode are closer
+_BUSY_S_MAX: Final = 0.5  # less frequent changes gain nothing from write-back
+PAUSE_S_MIN: Final = 0.25
+PAUSE_S_MAX: Final = 60.0
+_CALM_S: Final = 5.0  # this long after a backoff without a recall, the backoff is reset
+_NUMBERS: Final = 1 << 14  # inode numbers lent with a lease on a directory in which files are created
+_REMEMBERED_MAX: Final = 1 << 15
+
+_Value = TypeVar("_Value")
+
+
+class Wishes:
+    """Access history of unleased inodes, and the leases wanted as a result."""
+
+    def __init__(self) -> None:
+        self._seen: dict[InodeNumber, tuple[LogIndex, float]] = {}  # revision, and when it was first seen
+        self._changed: dict[InodeNumber, float] = {}
+        self._paused: dict[InodeNumber, tuple[float, float]] = {}  # backoff end and duration
+        self._to_read: dict[InodeNumber, None] = {}
+        self._to_write: dict[InodeNumber, bool] = {}  # whether files are created in it
+        self._emptied: dict[InodeNumber, None] = {}  # directories whose entries should be leased too
+
+    def __bool__(self) -> bool:
+        """Return whether any lease is wanted."""
+        return bool(self._to_read or self._to_write or self._emptied)
+
+    def seen(self, inode: Inode, now: float) -> None:
+        """Record that an inode was fetched from the daemon."""
+        changed, since = self._seen.get(inode.number, (0, now))
+        if changed != inode.changed:
+            _keep(self._seen, inode.number, (inode.changed, now))
+        elif now - since >= UNCHANGED_S:
+            del self._seen[inode.number]
+            _keep(self._to_read, inode.number, None)
+
+    def changed(self, number: InodeNumber, now: float, *, makes: bool = False) -> None:
+        """Record a change to an unleased inode; `makes` means that an entry was created in it."""
+        since = self._changed.get(number)
+        if since is None or now - since > _BUSY_S_MAX or self._is_paused(number, now):
+            _keep(self._changed, number, now)
+        elif now - since >= BUSY_S:
+            del self._changed[number]
+            _keep(self._to_write, number, makes or self._to_write.get(number, False))
+
+    def emptied(self, directory: InodeNumber) -> None:
+        """Record that an entry for an unleased inode was removed from a leased directory."""
+        _keep(self._emptied, directory, None)
+
+    def take_emptied(self) -> InodeNumber | None:
+        """Pop a directory recorded by `emptied`. The caller passes its entries to `entries`."""
+        return self._emptied.popitem()[0] if self._emptied else None
+
+    def entries(self, numbers: Iterable[InodeNumber], now: float) -> None:
+        """Queue write leases for the first of these inodes, which are likely to be changed next."""
+        for number in islice((one for one in numbers if not self._is_paused(one, now)), LEASE_INODES_MAX):
+            _keep(self._to_write, number, self._to_write.get(number, False))
+
+    def lost(self, numbers: Iterable[InodeNumber], now: float) -> None:
+        """Back off from write leases on these inodes, which other mounts are using."""
+        for number in numbers:
+            until, pause = self._paused.get(number, (now, 0.0))
+            pause = min(2 * pause, PAUSE_S_MAX) if pause and now < until + _CALM_S else PAUSE_S_MIN
+            _keep(self._paused, number, (now + pause, pause))
+            self._to_write.pop(number, None)
+
+    def take(self) -> TakeLease | None:
+        """Return the next lease request, or None.
+
+        A directory in which files are created gets its own lease, so that it can be recalled separately.
+        """
+        making = next((number for number, makes in self._to_write.items() if makes), None)
+        if making is not None:
+            del self._to_write[making]
+            return TakeLease((making,), writes=True, count=_NUMBERS)
+        wished = self._to_write or self._to_read
+        numbers = tuple(islice(wished, LEASE_INODES_MAX))
+        for number in numbers:
+            del wished[number]
+        return TakeLease(numbers, writes=wished is self._to_write) if numbers else None
+
+    def _is_paused(self, number: InodeNumber, now: float) -> bool:
+        return number in self._paused and now < self._paused[number][0]
+
+
+def _keep(table: dict[InodeNumber, _Value], number: InodeNumber, value: _Value) -> None:
+    table[number] = value
+    if len(table) > _REMEMBERED_MAX:
+        for old in list(islice(table, _REMEMBERED_MAX // 2)):
+            del table[old]

@@ -1,0 +1,1 @@
+"""The `dwfs` command: mount, umount, top and why-slow."""

@@ -1,0 +1,40 @@
+"""Aborting the FUSE connection of a mount process that was killed but cannot exit.
+
+A thread that sends page notifications to the kernel (dwfs.engine.kernel_notify) blocks on pages that are being read. If the process
+is killed at that point, those reads are never answered. The thread keeps /dev/fuse open, so the kernel does not fail
+them either.
+"""
+
+import ctypes
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dwd.model.errors import DwError
+from dwfs.cli.diagnostics_client import Silent, ask_mount, state_of
+from dwfs.mounts import MountPoint
+
+_CONNECTIONS: Final = Path("/sys/fs/fuse/connections")
+_MNT_FORCE: Final = 1
+
+
+def abort_if_killed(mount: MountPoint) -> None:
+    """Abort the FUSE connection if the mount's process is a zombie and this user has permission.
+
+    All pending requests fail, and the file system stays mounted. Any other mount is left untouched.
+    """
+    with suppress(DwError, OSError):  # the process is gone or belongs to another user; the unmount reports which
+        asked = ask_mount(mount)
+        if isinstance(asked, Silent) and state_of(asked.pid) == "Z":
+            _abort(mount)
+
+
+def _abort(mount: MountPoint) -> None:
+    switch = _CONNECTIONS / mount.device.partition(":")[2] / "abort"
+    if switch.exists():
+        switch.write_bytes(b"1")
+        return
+    held = os.open(mount.path, os.O_PATH | os.O_CLOEXEC)  # keep the mount busy, so that the forced unmount only aborts
+    ctypes.CDLL(None).umount2(os.fsencode(mount.path), _MNT_FORCE)
+    os.close(held)

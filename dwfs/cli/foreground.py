@@ -1,0 +1,105 @@
+"""The mount process: runs the mount until it ends, and reports the startup result to its parent."""
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import trio
+
+from dwd.codec.buffer_pool import keep_freed_memory
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.host.log_format import LogFormat, start_logging
+from dwd.model.errors import DwError, Refusal
+from dwd.model.escaping import shown_error
+from dwd.model.units import MIB
+from dwfs import app
+from dwfs.cli.preflight import unheeded
+from dwfs.config import MountOptions, VolumeOptions
+from dwfs.mounts import claim, hold_lock
+from dwfs.starting import Started, warn
+
+_SETTINGS: Final = "dwd.toml"  # in the data directory
+_SETTINGS_BYTES_MAX: Final = MIB  # the daemon rejects a larger file
+
+
+class _Settings(msgspec.Struct, frozen=True):
+    """The daemon settings that also apply to a mount."""
+
+    log_format: LogFormat = "console"
+
+
+def mount_in_foreground(
+    mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready_fd: int | None = None
+) -> None:
+    """Mount and serve until unmounted.
+
+    Raises:
+        DwError: the file system cannot be mounted.
+    """
+    keep_freed_memory()
+    start_logging(log_format_in(volume.data))
+    claimed = ExitStack()
+
+    def ready(problems: tuple[str, ...]) -> None:
+        claimed.close()
+        problems = (*unheeded(volume), *problems)
+        if ready_fd is None:
+            warn(problems)
+        _tell(ready_fd, Started(os.getpid(), problems=problems))
+
+    with claimed:
+        claimed.callback(os.close, claim(mountpoint))
+        with hold_lock(mountpoint) as lock:
+            lock.write(_run(mountpoint, volume, options, ready).encode())
+
+
+@contextmanager
+def telling(ready_fd: int | None) -> Iterator[None]:
+    """Report any `DwError` raised in the block to the parent process, then re-raise it."""
+    try:
+        yield
+    except DwError as error:
+        _tell(ready_fd, Started(os.getpid(), error.code, shown_error(error), not isinstance(error, Refusal)))
+        raise
+
+
+def log_format_in(data: Path) -> LogFormat:
+    """Return the log format configured for the volume's daemon. The daemon reports invalid settings."""
+    try:
+        with (data / _SETTINGS).open("rb") as file:
+            return msgspec.toml.decode(file.read(_SETTINGS_BYTES_MAX), type=_Settings).log_format
+    except (OSError, *UNDECODABLE, ValueError):  # a number of thousands of digits is a plain ValueError
+        return "console"
+
+
+def _run(
+    mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...]], None]
+) -> str:
+    """Run the mount and unwrap a `Refusal` or `Fault` from trio's exception group. Anything else is a bug."""
+    try:
+        return trio.run(app.run, mountpoint, volume, options, ready)
+    except BaseExceptionGroup as group:
+        errors, others = group.split(DwError)
+        if others is not None and others.split(KeyboardInterrupt)[1] is None:
+            raise KeyboardInterrupt from None
+        if others is not None or errors is None:
+            raise
+        raise _first(errors) from None
+
+
+def _first(group: BaseExceptionGroup[DwError]) -> DwError:
+    first = group.exceptions[0]
+    return _first(first) if isinstance(first, BaseExceptionGroup) else first
+
+
+def _tell(ready_fd: int | None, started: Started) -> None:
+    if ready_fd is None:
+        return
+    try:
+        os.write(ready_fd, msgspec.json.encode(started))
+        os.close(ready_fd)
+    except OSError:
+        return  # the parent has stopped waiting or was already notified

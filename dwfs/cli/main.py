@@ -1,0 +1,307 @@
+"""The command line: `dwfs mount`, `dwfs umount`, `dwfs why-slow`, `dwfs top`, `dwfs version`.
+
+Results go to stdout and errors to stderr; with --json, either is a single object on stdout. Exit codes are stable,
+because scripts depend on them (docs/OPERATIONS.md). An error message gives the object, the cause and the next step. Any
+exception other than `Refusal` or `Fault` is a bug: it prints a traceback and exits with 70.
+"""
+
+import argparse
+import importlib.metadata
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NoReturn
+
+import msgspec
+
+from dwd.host.cli_exit import FAULT, end_with_bug, failure_json, run_command, written
+from dwd.host.fast_import import loading
+from dwd.model.duration import parse_duration
+from dwd.model.errors import BadConfig, DwError
+from dwd.model.escaping import shown_error, shown_name
+from dwd.model.protection import parse_protection
+from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
+from dwd.wire.admin.protocol import Failed
+from dwd.wire.admin.remedies import REMEDIES
+from dwfs.cli.background import MountFailed, is_fault, mount_in_background
+from dwfs.cli.diagnostics_client import mounts_of
+from dwfs.cli.preflight import absolute, check_can_mount
+from dwfs.cli.top import shown_top, top_live, top_once
+from dwfs.cli.umount import unmount
+from dwfs.cli.why_slow import lines_of, subject_of, why_slow
+from dwfs.config import VolumeOptions, default_data, parse_options
+from dwfs.mounts import MountPoint
+from dwfs.starting import warn
+
+OK: Final = 0
+FOUND: Final = 1  # the command succeeded and found a problem
+USAGE: Final = 2
+REFUSED: Final = 3
+
+_EPILOG: Final = """\
+exit codes:
+  0   success
+  1   why-slow found a cause of slowness
+  2   invalid command line
+  3   refused: the request cannot be carried out; retrying gives the same result
+  4   failed: the message gives the cause; retrying may help
+  70  internal error: a traceback is on stderr
+"""
+_OPTIONS: Final = """\
+options for -o: ro, noatime, relatime (default), strictatime, allow_other (default for root), sync (every write and
+metadata change is durable before it returns), timeout=SECONDS (how long to wait for an unresponsive daemon; default
+30), fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), dev, suid, exec, nodev, nosuid, noexec
+"""
+
+
+class _Mounted(msgspec.Struct, frozen=True):
+    mountpoint: str
+    data: str
+    pid: int
+    problems: tuple[str, ...]  # warnings about the volume, which did not prevent mounting
+
+
+class _Unmounted(msgspec.Struct, frozen=True):
+    mountpoint: str
+
+
+class _Version(msgspec.Struct, frozen=True):
+    version: str
+
+
+class _Usage(BadConfig):
+    """The command line is invalid."""
+
+    code = "usage"
+
+
+class _Parser(argparse.ArgumentParser):
+    """An argument parser that raises its errors, so that they can also be printed as JSON."""
+
+    def error(self, message: str) -> NoReturn:
+        raise _Usage(f"{message}; see {self.prog} --help")
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run a command and return its exit code."""
+    if argv is None:
+        sys.excepthook = end_with_bug
+    words = sys.argv[1:] if argv is None else list(argv)
+    return run_command("dwfs", partial(_run, words), partial(_show_error, as_json="--json" in words))
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = _Parser(
+        prog="dwfs",
+        description="Mount a DataWarehouse FS volume.",
+        epilog=_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    _add_mount(commands)
+    umount = commands.add_parser("umount", help="unmount and wait until all written data is durable")
+    umount.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT")
+    umount.add_argument("--lazy", action="store_true", help="detach the mount even if it is in use, and do not wait")
+    umount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
+    _add_why_slow(commands)
+    _add_top(commands)
+    version = commands.add_parser("version", help="show the version")
+    version.add_argument("--json", action="store_true", help="print one JSON object on stdout")
+    return parser
+
+
+def _add_why_slow(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    why = commands.add_parser(
+        "why-slow",
+        help="explain why operations are slow and suggest a remedy",
+        epilog="exit code: 1 if something is slow, 0 otherwise",
+    )
+    why.add_argument(
+        "where",
+        nargs="?",
+        metavar="PATH|PID",
+        help="only operations on this path or by this process (default: all mounts)",
+    )
+    why.add_argument(
+        "--last", default="5m", metavar="TIME", help="how far back to look, such as 90s, 5m or 2h (default 5m)"
+    )
+    why.add_argument("--json", action="store_true", help="print one JSON object on stdout")
+
+
+def _add_top(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    top = commands.add_parser("top", help="show live mount activity by operation and process")
+    top.add_argument(
+        "path", nargs="?", metavar="PATH", help="only the mount that contains this path (default: all mounts)"
+    )
+    top.add_argument("--json", action="store_true", help="sample for one second and print one JSON object on stdout")
+
+
+def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    mount = commands.add_parser(
+        "mount",
+        help="mount a volume, creating it and starting its daemon if necessary",
+        epilog=_OPTIONS + "\n" + _EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    mount.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT")
+    mount.add_argument(
+        "--data", type=Path, metavar="DIR", help=f"the volume's data directory (default {default_data()})"
+    )
+    bricks = mount.add_mutually_exclusive_group()
+    bricks.add_argument(
+        "--bricks", type=int, metavar="N", help="for a new volume: number of bricks in the data directory (default 6)"
+    )
+    bricks.add_argument(
+        "--brick",
+        type=Path,
+        action="append",
+        default=[],
+        metavar="DIR",
+        help="for a new volume: a brick directory; repeatable",
+    )
+    mount.add_argument(
+        "--protection", metavar="P", help="for a new volume: None, Replica2, Replica3, 4+2, ... (default 4+2)"
+    )
+    mount.add_argument("--tier", metavar="T", help=f"for a new volume: {', '.join(Tier)}")
+    mount.add_argument("--availability", metavar="A", help=f"for a new volume: {', '.join(Availability)}")
+    mount.add_argument(
+        "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, even if they share a device"
+    )
+    mount.add_argument("--cache-memory", metavar="SIZE", help="size of the in-memory read cache (default 96M)")
+    mount.add_argument(
+        "--cache-dir", type=Path, metavar="DIR", help="directory for a disk read cache, which lasts until unmount"
+    )
+    mount.add_argument("--cache-size", metavar="SIZE", help="size of the disk read cache (default 1G)")
+    mount.add_argument("-o", dest="options", action="append", default=[], metavar="OPT,...", help="see below")
+    mount.add_argument(
+        "--foreground", action="store_true", help="stay in the foreground until unmounted, and log to stderr"
+    )
+    mount.add_argument("--ready-fd", type=int, help=argparse.SUPPRESS)
+    mount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
+
+
+def _run(words: Sequence[str]) -> int:
+    parsed = _parser().parse_args(words)
+    if parsed.command == "mount":
+        return _mount(parsed)
+    if parsed.command == "umount":
+        mountpoint = absolute(parsed.mountpoint)
+        unmount(mountpoint, lazy=parsed.lazy)
+        _show(_Unmounted(_shown(mountpoint)), "", as_json=parsed.json)
+        return OK
+    if parsed.command == "why-slow":
+        answer = why_slow(subject_of(parsed.where), parse_duration(parsed.last))
+        _show(answer, "\n".join(lines_of(answer)), as_json=parsed.json)
+        return FOUND if answer.slow else OK
+    if parsed.command == "top":
+        return _top(mounts_of(parsed.path), as_json=parsed.json)
+    version = _program_version()
+    _show(_Version(version), f"dwfs {version}", as_json=parsed.json)
+    return OK
+
+
+def _top(mounts: Sequence[MountPoint], *, as_json: bool) -> int:
+    if sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
+        top_live(mounts)
+        return OK
+    top = top_once(mounts)
+    _show(top, "\n".join(shown_top(top)), as_json=as_json)
+    return OK
+
+
+def _mount(parsed: argparse.Namespace) -> int:
+    options = parse_options([*_words(parsed.options), *map("=".join, _cache_words(parsed))], is_root=os.getuid() == 0)
+    volume = _volume(parsed)
+    if parsed.foreground:
+        with loading():
+            # only this command needs these imports
+            from dwfs.cli.foreground import mount_in_foreground, telling  # noqa: PLC0415
+
+        with telling(parsed.ready_fd):
+            mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
+            mount_in_foreground(mountpoint, volume, options, parsed.ready_fd)
+        return OK
+    mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
+    started = mount_in_background(mountpoint, volume.data, _arguments(parsed, volume, mountpoint))
+    report = _Mounted(_shown(mountpoint), _shown(volume.data), started.pid, started.problems)
+    _show(report, "", as_json=parsed.json)
+    if not parsed.json:
+        warn(started.problems)
+    return OK
+
+
+def _volume(parsed: argparse.Namespace) -> VolumeOptions:
+    if parsed.protection is not None:
+        parse_protection(parsed.protection)
+    if parsed.bricks is not None and parsed.bricks < 1:
+        raise BadConfig(f"--bricks {parsed.bricks}: must be at least 1")
+    data = (parsed.data or default_data()).expanduser().resolve()
+    bricks = tuple(path.expanduser().resolve() for path in parsed.brick)
+    if parsed.metadata_mirrors is not None and parsed.metadata_mirrors < 0:
+        raise BadConfig(f"--metadata-mirrors {parsed.metadata_mirrors}: must be at least 0")
+    return VolumeOptions(
+        data,
+        parsed.bricks,
+        bricks,
+        parsed.protection,
+        parsed.metadata_mirrors,
+        tier=parse_tier(parsed.tier) if parsed.tier else None,
+        availability=parse_availability(parsed.availability) if parsed.availability else None,
+    )
+
+
+def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Path) -> list[str]:
+    """Return the arguments for the background process, which has a different working directory."""
+    arguments = ["--data", str(volume.data), *volume.shape()]
+    for words in parsed.options:
+        arguments += ["-o", words]
+    arguments += [f"--{name.replace('_', '-')}={value}" for name, value in _cache_words(parsed)]
+    return [*arguments, "--", str(mountpoint)]
+
+
+def _cache_words(parsed: argparse.Namespace) -> list[tuple[str, str]]:
+    """Return the cache flags as -o names and values, without accessing the directory: its disk may hang."""
+    folder = parsed.cache_dir and str(parsed.cache_dir.expanduser().absolute())
+    said = {"cache_memory": parsed.cache_memory, "cache_dir": folder, "cache_size": parsed.cache_size}
+    return [(name, value) for name, value in said.items() if value is not None]
+
+
+def _words(groups: Sequence[str]) -> list[str]:
+    return [word for group in groups for word in group.split(",") if word]
+
+
+def _program_version() -> str:
+    try:
+        return importlib.metadata.version("datawarehouse-fs")
+    except importlib.metadata.PackageNotFoundError:
+        return "0+not-installed"  # running from the source tree
+
+
+def _shown(path: Path) -> str:
+    return shown_name(os.fsencode(path))
+
+
+def _show(report: msgspec.Struct, text: str, *, as_json: bool) -> None:
+    with written():
+        if as_json:
+            print(msgspec.json.encode(report).decode())
+        elif text:
+            print(text)
+
+
+def _show_error(error: DwError, *, as_json: bool) -> int:
+    code = error.reported if isinstance(error, MountFailed) else error.code
+    fault = is_fault(error)
+    text = str(error) if isinstance(error, MountFailed) else shown_error(error)
+    if as_json:
+        with written():
+            print(failure_json(Failed(code, text, REMEDIES.get(code, ""), fault)))
+    else:
+        with suppress(OSError):  # the exit code still reports the error
+            print(f"dwfs: {text} [{code}]", file=sys.stderr)
+    if isinstance(error, _Usage):
+        return USAGE
+    return FAULT if fault else REFUSED

@@ -1,0 +1,113 @@
+"""`dwfs top`: the activity of each mount, printed once or refreshed until the user presses q.
+
+An unresponsive mount is shown as such. A mount that has disappeared is omitted.
+"""
+
+import select
+import shutil
+import sys
+import termios
+import time
+import tty
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+import attrs
+import msgspec
+
+from dwfs.cli.diagnostics_client import Silent, ask_mount, evidence_of, of_each, shown_mountpoint
+from dwfs.diagnostics.activity import Activity, activity_between, lines_of
+from dwfs.diagnostics.reports import Look
+from dwfs.diagnostics.root_cause import judge
+from dwfs.mounts import MountPoint
+
+_EVERY_S: Final = 1.0
+_BETWEEN_S: Final = 0.01  # minimum time between snapshots, on the mount's clock, for meaningful rates
+_LAST_S: Final = 60.0  # period analyzed for causes of slowness
+_OTHER_SCREEN: Final = "\x1b[?1049h\x1b[?25l"  # alternate screen, cursor hidden
+_BACK: Final = "\x1b[?25h\x1b[?1049l"
+_FROM_THE_TOP: Final = "\x1b[H\x1b[J"
+
+
+class MountActivity(msgspec.Struct, frozen=True):
+    """The state of one mount. `activity` is None if the mount is not responding."""
+
+    mountpoint: str
+    slow: bool
+    cause: str  # as reported by `dwfs why-slow`; empty if nothing is slow
+    summary: str
+    activity: Activity | None
+
+
+class Top(msgspec.Struct, frozen=True):
+    """The output of `dwfs top`."""
+
+    mounts: tuple[MountActivity, ...]
+
+
+@attrs.define
+class Watching:
+    """The selected mounts, with the previous snapshot of each."""
+
+    mounts: Sequence[MountPoint]
+    _looks: dict[str, Look] = attrs.field(factory=dict)
+
+    def look(self) -> Top:
+        """Return the activity since the previous call. Raises DwError if no mount can be queried."""
+        return Top(of_each(self.mounts, self._look_at))
+
+    def _look_at(self, mount: MountPoint) -> MountActivity:
+        asked = ask_mount(mount)
+        verdict, activity = judge(evidence_of(asked, _LAST_S)), None
+        if not isinstance(asked, Silent):
+            before, self._looks[mount.device] = self._looks.get(mount.device), asked
+            if before is not None and before.pid == asked.pid and asked.clock - before.clock >= _BETWEEN_S:
+                activity = activity_between(before, asked)
+        return MountActivity(shown_mountpoint(mount), verdict.slow, verdict.cause, verdict.summary, activity)
+
+
+def top_once(mounts: Sequence[MountPoint]) -> Top:
+    """Return the activity over one second."""
+    watching = Watching(mounts)
+    watching.look()
+    time.sleep(_EVERY_S)
+    return watching.look()
+
+
+def top_live(mounts: Sequence[MountPoint]) -> None:
+    """Refresh the display until the user presses q or Escape."""
+    watching = Watching(mounts)
+    with _screen() as typed:
+        while True:
+            size = shutil.get_terminal_size()
+            lines = [line[: size.columns] for line in shown_top(watching.look())][: size.lines - 1]
+            _write(_FROM_THE_TOP + "\n".join(lines))
+            if typed(_EVERY_S) in {"q", "Q", "\x1b"}:
+                return
+
+
+def shown_top(top: Top) -> Iterator[str]:
+    """Yield human-readable lines, one mount after another."""
+    for one in top.mounts:
+        yield f"{one.mountpoint}: {one.summary}"
+        if one.activity is not None:
+            yield from (f"  {line}" for line in lines_of(one.activity))
+
+
+@contextmanager
+def _screen() -> Iterator[Callable[[float], str]]:
+    """Switch to the alternate screen; yield a function that waits for a key and returns "" on timeout."""
+    before = termios.tcgetattr(sys.stdin)
+    tty.setcbreak(sys.stdin)
+    _write(_OTHER_SCREEN)
+    try:
+        yield lambda seconds: sys.stdin.read(1) if select.select([sys.stdin], [], [], seconds)[0] else ""
+    finally:
+        _write(_BACK)
+        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
+
+
+def _write(text: str) -> None:
+    sys.stdout.write(text)
+    sys.stdout.flush()

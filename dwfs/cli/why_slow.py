@@ -1,0 +1,81 @@
+"""`dwfs why-slow`: queries the selected mounts, diagnoses them and formats the result."""
+
+import os
+from collections.abc import Iterator
+
+import attrs
+import msgspec
+
+from dwfs.cli.diagnostics_client import ask_mount, evidence_of, located, mounts_of, of_each, shown_mountpoint
+from dwfs.diagnostics.reports import Look
+from dwfs.diagnostics.root_cause import Example, Verdict, judge
+from dwfs.mounts import MountPoint
+
+
+@attrs.frozen
+class Subject:
+    """The operations to analyze: all, those of one process, or those on one path."""
+
+    mounts: tuple[MountPoint, ...]
+    pid: int = 0
+    path: tuple[bytes, ...] = ()
+
+
+class MountVerdict(Verdict, frozen=True, kw_only=True):
+    """The diagnosis of one mount. `of_all` means that the path was not resolved, so it covers the whole mount."""
+
+    mountpoint: str
+    of_all: bool = False
+
+
+class WhySlow(msgspec.Struct, frozen=True):
+    """The output of `dwfs why-slow`. `last` is the analyzed period in seconds."""
+
+    slow: bool
+    last: float
+    mounts: tuple[MountVerdict, ...]
+
+
+def subject_of(where: str | None) -> Subject:
+    """Parse the PATH|PID argument. A number is a pid, unless a file of that name exists.
+
+    Raises:
+        NotMounted: the path is not on a dwfs mount, or nothing is mounted.
+    """
+    if where is None or (where.isdecimal() and not os.path.lexists(where)):
+        return Subject(mounts_of(None), int(where or 0))
+    mount, way = located(where)
+    return Subject((mount,), path=way)
+
+
+def why_slow(subject: Subject, last_s: float) -> WhySlow:
+    """Query and diagnose the selected mounts. Raises DwError if none can be queried."""
+    found = of_each(subject.mounts, lambda mount: _verdict(mount, subject, last_s))
+    return WhySlow(any(one.slow for one in found), last_s, found)
+
+
+def _verdict(mount: MountPoint, subject: Subject, last_s: float) -> MountVerdict:
+    asked = ask_mount(mount, subject.path)
+    inode = asked.number if subject.path and isinstance(asked, Look) else 0
+    verdict = msgspec.structs.asdict(judge(evidence_of(asked, last_s), subject.pid, inode))
+    return MountVerdict(mountpoint=shown_mountpoint(mount), of_all=bool(subject.path) and not inode, **verdict)
+
+
+def lines_of(answer: WhySlow) -> Iterator[str]:
+    """Yield human-readable lines: the summary, the remedy, then the measurements."""
+    for one in answer.mounts:
+        yield f"{one.mountpoint}: {one.summary}"
+        if one.of_all:
+            yield "  the path could not be resolved, so this covers the whole mount"
+        if one.remedy:
+            yield f"  {one.remedy}"
+        if one.slow and one.shares:
+            yield "  " + ", ".join(f"{share.cause} {share.seconds:.1f} s" for share in one.shares)
+            yield from (f"  {_line(example)}" for example in one.examples)
+
+
+def _line(one: Example) -> str:
+    about = f" {one.name}" if one.name else f" of inode {one.inode}" if one.inode else ""
+    who = f" by {one.program or 'process'} ({one.pid})" if one.pid else ""
+    when = "still in progress" if one.lasts else f"{one.ago:.0f} s ago"
+    return f"{one.seconds:.2f} s  {one.operation}{about}{who}, {when}"

@@ -1,0 +1,1 @@
+"""The mount's connection to the daemon."""

@@ -1,0 +1,102 @@
+"""Automatic startup of the local daemon when nothing is listening.
+
+This runs `dwd serve --background`, which returns once the daemon is serving or reports why it is not. The first start
+creates the volume if necessary. Later starts only recover the existing volume.
+"""
+
+import subprocess
+import sys
+from typing import Final
+
+import msgspec
+import trio
+
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.model.errors import DataBusy, Fault, Refusal
+from dwfs.client.handshake import DaemonBusy
+from dwfs.config import VolumeOptions
+from dwfs.starting import environment
+
+_START_S_MAX: Final = 60.0  # replaying a long log can be slow
+_SAID_BYTES_MAX: Final = 4096
+_REFUSED: Final = 3  # an exit code of dwd, see dwd --help
+
+
+class DaemonNotStarted(Fault):
+    """The local daemon could not be started."""
+
+    code = "daemon-not-started"
+
+
+class DaemonRefused(Refusal):
+    """The local daemon refused to serve the data directory; the message includes its error code."""
+
+    code = "daemon-refused"
+
+
+class _Said(msgspec.Struct, frozen=True):
+    code: str
+    message: str
+    remedy: str
+
+
+class _SaidError(msgspec.Struct, frozen=True):
+    error: _Said
+
+
+class EmbeddedDaemon:
+    """Launcher for the local daemon."""
+
+    def __init__(self, volume: VolumeOptions) -> None:
+        self._volume = volume
+        self._restart = False
+
+    async def start(self) -> None:
+        """Start the daemon and return once it is serving.
+
+        Raises:
+            DaemonNotStarted, DaemonRefused: with the daemon's error message.
+            DaemonBusy: another daemon holds the data directory.
+        """
+        command = [sys.executable, "-m", "dwd", "serve", "--background", "--json", *self._arguments()]
+        try:
+            with trio.fail_after(_START_S_MAX):
+                done = await trio.run_process(
+                    command, capture_stdout=True, capture_stderr=True, check=False, cwd="/", env=environment()
+                )
+        except trio.TooSlowError:
+            raise DaemonNotStarted(f"dwd serve did not start within {_START_S_MAX:.0f} s") from None
+        except OSError as error:
+            raise DaemonNotStarted(f"dwd serve could not be run: {error.strerror}") from error
+        if done.returncode:
+            raise _failure(done)
+        self._restart = True
+
+    def welcomed(self) -> None:
+        """Record that a daemon has served this mount, so that the next start is a recovery."""
+        self._restart = True
+
+    def _arguments(self) -> list[str]:
+        """Return the arguments for `dwd serve`.
+
+        An existing volume knows its bricks and protection, unless its data directory has been lost.
+        """
+        volume = self._volume
+        arguments = ["--data", str(volume.data)]
+        if self._restart:
+            arguments.append("--existing")  # never create a new volume, even if the identity file disappears now
+            if (volume.data / "identity").exists():
+                return arguments
+        return arguments + volume.shape()
+
+
+def _failure(done: "subprocess.CompletedProcess[bytes]") -> DaemonNotStarted | DaemonRefused | DaemonBusy:
+    try:
+        said = msgspec.json.decode(done.stdout, type=_SaidError).error
+    except UNDECODABLE:
+        text = (done.stderr or done.stdout)[-_SAID_BYTES_MAX:].decode(errors="replace").strip()
+        return DaemonNotStarted(text or f"dwd serve exited with status {done.returncode}")
+    text = f"dwd: {said.message} [{said.code}]; {said.remedy}"
+    if done.returncode != _REFUSED:
+        return DaemonNotStarted(text)
+    return DaemonBusy(text) if said.code == DataBusy.code else DaemonRefused(text)

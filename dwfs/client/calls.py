@@ -1,0 +1,198 @@
+"""The table of outstanding calls, keyed by correlation id and kept in send order, with their deadlines.
+
+The table also maintains the mutation watermark: `Calls.answered` tells the daemon which outcomes it may discard. A
+waiting task parks on its call and is woken by the reply or when the call is abandoned.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from time import monotonic
+from typing import Final
+
+import msgspec
+import trio
+
+from dwd.codec.frame import encode_header
+from dwd.model.errors import DwError
+from dwd.model.ids import RequestNumber
+from dwd.wire.messages import Failed, Mutate, Reply, Request, Store, encode_message, encode_traced
+from dwfs.client.replies import failure_of
+from dwfs.client.timeout_policy import Silence
+from dwfs.diagnostics.slow_ops import LATELY
+
+EARLY_MAX: Final = 256  # outstanding mutations; beyond this, early acknowledgments are ignored
+
+
+class Call(msgspec.Struct, eq=False):
+    """A request to the daemon and, once it completes, its result."""
+
+    correlation: int
+    request: Request
+    buffers: list[bytes | memoryview]
+    since: float
+    deadline: float
+    answers: int  # replies received from the daemon before this call was made
+    task: trio.lowlevel.Task | None = None
+    heard: "Callable[[Call], None] | None" = None  # completion callback
+    reply: Reply | None = None
+    payload: memoryview = memoryview(b"")
+    failure: DwError | None = None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the call has a reply or has failed."""
+        return self.reply is not None or self.failure is not None
+
+    def when_over(self, heard: "Callable[[Call], None]") -> None:
+        """Call `heard` when the call completes, or now if it has. The callback must not block."""
+        if self.is_over:
+            heard(self)
+        else:
+            self.heard = heard
+
+    def result(self) -> Reply:
+        """Return the reply, or raise the call's error."""
+        if self.failure is not None:
+            raise self.failure
+        assert self.reply is not None
+        return self.reply
+
+
+class Calls:
+    """The outstanding calls of one session."""
+
+    def __init__(self, silence: Silence) -> None:
+        self._silence = silence
+        silence.when_over(self._lengthen)
+        self._calls: dict[int, Call] = {}
+        self._mutations: dict[RequestNumber, Callable[[], None] | None] = {}  # unanswered, in order
+        self._correlation = 0
+        self.next_request = RequestNumber(1)
+        self.early_words = 0  # early acknowledgments delivered
+
+    def daemon_left(self, now: float) -> None:
+        """Record that the connection was lost."""
+        self._silence.daemon_left(now)
+        LATELY.daemon_left()
+
+    def daemon_came(self) -> None:
+        """Record that a connection was established."""
+        self._silence.daemon_came()
+        LATELY.daemon_came()
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    def number(self, logged: Callable[[], None] | None = None) -> RequestNumber:
+        """Allocate the next mutation's request number. `logged` is called on its early acknowledgment."""
+        number = self.next_request
+        self.next_request = RequestNumber(number + 1)
+        self._mutations[number] = logged
+        return number
+
+    def logged(self, request: RequestNumber) -> None:
+        """Deliver an early acknowledgment: the mutation is on the leader's disk.
+
+        The mutation stays outstanding and is resent after a reconnect like any other.
+        """
+        logged = self._mutations.get(request)
+        if logged is not None and len(self._mutations) <= EARLY_MAX:
+            self.early_words += 1
+            logged()
+
+    def answered(self) -> RequestNumber:
+        """Return the watermark: the request number up to which all mutations have been answered."""
+        return RequestNumber(next(iter(self._mutations), self.next_request) - 1)
+
+    @property
+    def next_correlation(self) -> int:
+        """The correlation id that the next call will get."""
+        return self._correlation + 1
+
+    def add(
+        self, request: Request, payload: Sequence[bytes | memoryview], *, patient: bool, context: bytes = b""
+    ) -> Call:
+        """Register a request. A `patient` call has no deadline; `context` is its trace context."""
+        self._correlation += 1
+        body = encode_traced(request, context) if context else encode_message(request)
+        header = encode_header(self._correlation, len(body), sum(map(len, payload)))
+        now = trio.current_time()
+        deadline = math.inf if patient else self._silence.deadline(now)
+        call = Call(self._correlation, request, [header + body, *payload], now, deadline, self._silence.answers)
+        self._calls[self._correlation] = call
+        return call
+
+    def say_plainly(self) -> None:
+        """Strip trace contexts from outstanding calls, for a daemon that would disconnect on receiving one."""
+        for call in self._calls.values():
+            body = encode_message(call.request)
+            call.buffers[0] = encode_header(call.correlation, len(body), sum(map(len, call.buffers[1:]))) + body
+
+    async def wait(self, call: Call) -> None:
+        """Park until the call is answered or abandoned. Cancellation removes the call from the table."""
+
+        def abort(_: Callable[[], object]) -> trio.lowlevel.Abort:
+            call.task = None
+            self.forget(call.correlation)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        call.task = task = trio.lowlevel.current_task()
+        began = monotonic()
+        try:
+            await trio.lowlevel.wait_task_rescheduled(abort)
+        finally:
+            LATELY.waited(task, began, type(call.request).__name__)
+
+    def answer(self, correlation: int, reply: Reply, payload: memoryview) -> bool:
+        """Deliver a reply; return False if the call is no longer outstanding."""
+        self._silence.answered()
+        call = self.forget(correlation)
+        if call is None:
+            return False
+        if isinstance(reply, Failed):
+            call.failure = failure_of(reply)
+        call.reply, call.payload = reply, payload
+        _tell(call)
+        return True
+
+    def question(self, correlation: int) -> Request | None:
+        """Return the request with this correlation id, or None if it is no longer outstanding."""
+        call = self._calls.get(correlation)
+        return None if call is None else call.request
+
+    def unanswered(self) -> list[Call]:
+        """Return all outstanding calls in send order."""
+        return list(self._calls.values())
+
+    def overdue(self, now: float) -> list[Call]:
+        """Return the calls whose deadline has passed, and report them to the timeout policy."""
+        late = [call for call in self._calls.values() if call.deadline <= now]
+        for call in late:
+            self._silence.gave_up(call.answers, call.deadline - call.since)
+        return late
+
+    def give_up(self, call: Call, failure: DwError) -> None:
+        """Fail a call and wake its waiter."""
+        if self.forget(call.correlation) is None:
+            return
+        call.failure = failure
+        _tell(call)
+
+    def forget(self, correlation: int) -> Call | None:
+        """Remove a call from the table and return it."""
+        call = self._calls.pop(correlation, None)
+        if call is not None and isinstance(call.request, Mutate | Store):
+            del self._mutations[call.request.request]
+        return call
+
+    def _lengthen(self) -> None:
+        for call in self._calls.values():
+            if call.deadline < math.inf:
+                call.deadline = call.since + self._silence.timeout
+
+
+def _tell(call: Call) -> None:
+    if call.task is not None:
+        trio.lowlevel.reschedule(call.task)
+    if call.heard is not None:
+        call.heard(call)

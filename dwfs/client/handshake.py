@@ -1,0 +1,188 @@
+"""Connection setup: connect, start the daemon if nothing is listening, and exchange Hello and Welcome.
+
+A daemon that serves a different volume is rejected for the lifetime of the mount, because the kernel's state belongs to
+the first volume. A path too long for a socket address is reached through /proc/self/fd.
+"""
+
+import logging
+import socket
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.model.errors import BadRequest, DwError, Refusal, Unreachable, VolumeMismatch
+from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
+from dwd.model.units import KIB
+from dwd.wire.messages import PROTOCOL_VERSION, Failed, Hello, Welcome, decode_answer, encode_message
+from dwfs.client.replies import failure_of
+from dwfs.peers import connect_at
+
+_SOCKET_BUFFER_BYTES: Final = 4096 * KIB  # requested size; capped by net.core.wmem_max
+_BACKOFF_MIN_S: Final = 0.05
+_BACKOFF_MAX_S: Final = 1.0
+_OTHERS_START_S_MAX: Final = 30.0  # wait for a daemon started by another process to listen
+
+log = logging.getLogger("dwfs.client")
+
+
+class DaemonBusy(Refusal):
+    """Nothing is listening, but another daemon holds the data directory, so none can be started."""
+
+    code = "data-busy"
+
+
+@attrs.frozen
+class ClientOptions:
+    """The daemon's address, the session identity and the call timeout."""
+
+    path: Path  # of the daemon's socket
+    session: SessionId
+    label: str  # the mount point, for `dwd status`
+    timeout: float  # seconds per call
+    start_daemon: Callable[[], Awaitable[None]]  # called when nothing is listening
+
+
+@attrs.frozen
+class Greeting:
+    """The fields of `Hello` that vary between connections."""
+
+    next_request: RequestNumber
+    holding: tuple[InodeNumber, ...]
+
+
+@attrs.frozen
+class Connection:
+    """A connection that has completed the handshake."""
+
+    socket: socket.socket
+    reader: FrameReader
+    welcome: Welcome
+    pushed: tuple[Frame, ...]  # frames received together with the Welcome
+
+
+class Connector:
+    """Factory for connections to the daemon of one volume."""
+
+    def __init__(self, options: ClientOptions, greeting: Callable[[], Greeting]) -> None:
+        self._options = options
+        self._path = options.path
+        self._greeting = greeting
+        self._volume: VolumeId | None = None
+
+    async def connect(self) -> Connection:
+        """Connect, starting the daemon if nothing is listening.
+
+        Raises:
+            DwError: no daemon is running and none can be started, or the daemon refused the connection.
+            VolumeMismatch: the daemon serves a different volume.
+        """
+        made = self._try_connect()
+        if made is None:
+            made = await self._start()
+        if made is None:
+            raise Unreachable(f"no daemon is listening on {self._path}; see dwd.log in the same directory")
+        try:
+            return await self._shake_hands(made)
+        except BaseException:
+            made.close()
+            raise
+
+    async def reconnect(self, mismatch: Callable[[VolumeMismatch], None]) -> Connection:
+        """Connect, retrying with exponential backoff. `mismatch` is called on each `VolumeMismatch`."""
+        pause = _BACKOFF_MIN_S
+        while True:
+            try:
+                return await self.connect()
+            except DwError as error:
+                log.warning("cannot reconnect to %s yet: %s", self._path, error)
+                if isinstance(error, VolumeMismatch):
+                    mismatch(error)
+            await trio.sleep(pause)
+            pause = min(2 * pause, _BACKOFF_MAX_S)
+
+    async def _start(self) -> socket.socket | None:
+        """Start the daemon and connect. If another process started it first, wait for that daemon."""
+        try:
+            await self._options.start_daemon()
+        except DaemonBusy as busy:
+            with trio.move_on_after(_OTHERS_START_S_MAX):
+                # there is no notification when it starts listening
+                while (made := self._try_connect()) is None:  # noqa: ASYNC110
+                    await trio.sleep(_BACKOFF_MIN_S)
+                return made
+            raise busy from None
+        return self._try_connect()
+
+    def _try_connect(self) -> socket.socket | None:
+        """Return a connected socket, or None if nothing is listening."""
+        made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+        for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
+            made.setsockopt(socket.SOL_SOCKET, option, _SOCKET_BUFFER_BYTES)
+        try:
+            connect_at(made, self._path)
+        except (FileNotFoundError, ConnectionRefusedError):
+            made.close()
+            return None
+        except OSError as error:
+            made.close()
+            raise Unreachable(f"cannot connect to {self._path}: {error.strerror}") from error
+        return made
+
+    async def _shake_hands(self, made: socket.socket) -> Connection:
+        """Send `Hello` and wait for `Welcome`."""
+        greeting = self._greeting()
+        hello = Hello(
+            PROTOCOL_VERSION,
+            self._options.session,
+            self._options.label,
+            greeting.next_request,
+            greeting.holding,
+            takes_grants=True,
+            takes_logged=True,
+            takes_lasting=True,
+        )
+        body = encode_message(hello)
+        reader = FrameReader()
+        try:
+            with trio.fail_after(self._options.timeout):
+                await _send_all(made, encode_header(0, len(body), 0) + body)
+                first, *pushed = await _first_frames(made, reader)
+        except (OSError, trio.TooSlowError) as error:
+            raise Unreachable(f"the daemon at {self._path} did not reply to the handshake") from error
+        welcome = self._welcome(first)
+        if self._volume is not None and welcome.volume != self._volume:
+            raise VolumeMismatch(f"the daemon at {self._path} now serves a different volume; unmount and mount again")
+        self._volume = welcome.volume
+        return Connection(made, reader, welcome, tuple(pushed))
+
+    def _welcome(self, frame: Frame) -> Welcome:
+        answer = decode_answer(frame.body)
+        if isinstance(answer, Failed):
+            raise failure_of(answer)
+        if not isinstance(answer, Welcome):
+            raise BadRequest(f"the daemon at {self._path} sent an unexpected reply to the handshake")
+        return answer
+
+
+async def _first_frames(made: socket.socket, reader: FrameReader) -> list[Frame]:
+    """Receive at least one frame."""
+    frames: list[Frame] = []
+    while not frames:
+        await trio.lowlevel.wait_readable(made)
+        count = made.recv_into(reader.space())
+        if not count:
+            raise ConnectionResetError
+        frames = reader.received(count)
+    return frames
+
+
+async def _send_all(made: socket.socket, data: bytes) -> None:
+    """Send all of `data`. `Hello` lists every held orphan, so it may exceed the socket buffer."""
+    left = memoryview(data)
+    while left:
+        await trio.lowlevel.wait_writable(made)
+        left = left[made.send(left) :]

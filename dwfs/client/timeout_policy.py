@@ -1,0 +1,70 @@
+"""Timeout policy for an unresponsive daemon, shared by dwfs.client.calls and dwfs.client.waits.
+
+A new wait gets the full timeout, unless the daemon has already been offline or unresponsive for that long. It then gets
+half the time of the waits that timed out before it, at most 2 s. Such a request has usually been queued behind them
+already: the kernel allows one fsync or truncate of a file at a time, and pyfuse3 serves at most 99 requests.
+
+As soon as the daemon replies again, all current waits get the full timeout. A reconnect alone helps only new waits,
+because the daemon may be killed each time it starts serving.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+_GRACE_S: Final = 2.0
+_GRACE_S_MIN: Final = 0.1  # enough for a live daemon to reply
+
+
+class Silence:
+    """The daemon's responsiveness and the resulting deadlines. Times are on the caller's clock."""
+
+    def __init__(self, timeout: float) -> None:
+        self.timeout = timeout
+        self.answers = 0  # replies received from the daemon
+        self.grace = _GRACE_S  # timeout of new waits while the daemon is unresponsive
+        self._is_silent = False  # a wait timed out with no reply received during it
+        self._is_awaited = False  # some waits may have a shortened timeout until the next reply
+        self._away_since: float | None = None
+        self._heard: list[Callable[[], None]] = []
+
+    def when_over(self, heard: Callable[[], None]) -> None:
+        """Register a callback for each time the daemon resumes replying, to restore full timeouts."""
+        self._heard.append(heard)
+
+    def daemon_left(self, now: float) -> None:
+        """Record that the connection was lost."""
+        self._away_since = now
+        self._is_awaited = True
+
+    def daemon_came(self) -> None:
+        """Record that a connection was established."""
+        self._away_since = None
+        self._is_silent = False
+        self.grace = _GRACE_S
+
+    def answered(self) -> None:
+        """Record a reply from the daemon."""
+        self.answers += 1
+        if self._is_awaited:
+            self._is_awaited = self._is_silent = False
+            self.grace = _GRACE_S
+            for heard in self._heard:
+                heard()
+
+    def gave_up(self, answers: int, waited_s: float) -> None:
+        """Record a wait that timed out; `answers` is the reply count when it began.
+
+        A shortened wait that began while the daemon was offline says nothing about a daemon that has just reconnected.
+        """
+        is_known = self._is_silent or self._away_since is not None
+        if answers == self.answers and (is_known or waited_s > _GRACE_S or waited_s >= self.timeout):
+            self._is_silent = self._is_awaited = True
+            self.grace = max(_GRACE_S_MIN, min(self.grace, waited_s / 2))
+
+    def deadline(self, now: float) -> float:
+        """Return the deadline for a wait that starts now."""
+        if self._is_silent:
+            return now + min(self.timeout, self.grace)
+        if self._away_since is None:
+            return now + self.timeout
+        return min(now + self.timeout, max(self._away_since + self.timeout, now + self.grace))

@@ -1,0 +1,171 @@
+"""Tracing of kernel requests. There is one tracer per mount process.
+
+An operation that calls the daemon records its calls and their durations. The record is discarded unless the operation
+is sampled, slow or failed. An operation that makes no call usually bypasses this module (ADR 19).
+
+A sampled operation sends its trace context with each call. A slow or failed operation gets its spans afterward from the
+record, under the ids that the daemon also derives for its longest call (dwd.model.trace). While an operation that needs
+`Tracer.end` is in progress, no request counts as plain (see dwfs.engine.metrics).
+"""
+
+import math
+import os
+import random
+import time
+from collections import deque
+from collections.abc import Sequence
+from contextvars import ContextVar
+from typing import Final
+
+from dwd.model.errors import DwError, NamespaceRefusal
+from dwd.model.trace import SPAN_BYTES, TRACE_BYTES, Active, Span, SpanKind, derived_context, span_of, trace_of
+from dwd.wire.messages import TracingWanted
+from dwfs.client.calls import Call
+from dwfs.client.fd_poller import REQUESTS
+
+SPANS_MAX: Final = 1024  # queued for export; further spans are dropped and counted
+PLAIN_S: Final = 0.0005  # a request that takes this long is never plain (dwfs.engine.metrics)
+_CALLS_MAX: Final = 16  # recorded per operation
+_NS: Final = 1e9
+_NEVER: Final = 1 << 29  # operations
+# correlation id, request type, start and end by perf_counter, error
+_Call = tuple[int, type, float, float, DwError | None]
+
+
+class Kept:
+    """The trace state of an operation in progress."""
+
+    __slots__ = ("active", "calls")
+
+    def __init__(self, active: Active | None) -> None:
+        self.active = active
+        self.calls: list[_Call] = []
+
+    def called(self, call: Call, began: float, ended: float) -> None:
+        """Record a completed call."""
+        if len(self.calls) < _CALLS_MAX:
+            self.calls.append((call.correlation, type(call.request), began, ended, call.failure))
+
+
+KEPT: Final[ContextVar[Kept | None]] = ContextVar("KEPT", default=None)
+
+
+class Tracer:
+    """The mount's implementation of the `Sink` port. It is off until a daemon requests traces."""
+
+    def __init__(self) -> None:
+        self.is_on = False
+        self.own_rate: float | None = None  # overrides the daemon's sampling rate
+        self.slow_s = math.inf
+        self.dropped = 0
+        self._rate = 0.0
+        self._plain_s_max = PLAIN_S
+        self._youngest: Kept | None = None
+        self._kept_at = self._kept_before_at = -math.inf  # creation times of the two newest records
+        self._session = b""
+        self._spans: deque[Span] = deque()
+
+    def welcomed(self, wanted: TracingWanted | None, session: bytes) -> None:
+        """Apply the tracing settings from the daemon's `Welcome`."""
+        self.is_on = wanted is not None
+        if wanted is None:
+            self._rate = 0.0
+            return
+        rate = wanted.rate if self.own_rate is None else self.own_rate
+        self._rate = min(1.0, rate) if rate > 0 else 0.0
+        self.slow_s = wanted.slow_s
+        self._plain_s_max = min(PLAIN_S, wanted.slow_s)
+        self._session = session
+
+    def begin(self, *, is_drawn: bool = False) -> None:
+        """Start an operation in the current task, and sample it at random unless `is_drawn` forces sampling."""
+        REQUESTS.plain_s = 0.0
+        if self._rate and (is_drawn or random.random() < self._rate):  # noqa: S311  # not security-sensitive
+            ids = random.randbytes(TRACE_BYTES + SPAN_BYTES)  # noqa: S311  # not security-sensitive
+            self._keep(Kept(Active(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
+
+    def kept(self) -> Kept | None:
+        """Return the current operation's trace state, which new tasks inherit, or None if tracing is off."""
+        if not self.is_on:
+            return None
+        REQUESTS.plain_s = 0.0
+        return KEPT.get() or self._keep(Kept(None))
+
+    def end(self, name: str, took: float, failure: str) -> None:
+        """End the current operation, which took `took` seconds."""
+        kept = KEPT.get()
+        if kept is not None:
+            KEPT.set(None)
+        if self.is_on and (failure or took >= self.slow_s or (kept and kept.active)):
+            self._tell(kept or Kept(None), name, took, failure)
+        if kept is self._youngest:
+            self._youngest, self._kept_at = None, self._kept_before_at
+        # Another operation with trace state may still finish quickly enough to be mistaken for plain.
+        REQUESTS.plain_s = 0.0 if time.perf_counter() < self._kept_at + PLAIN_S else self._plain_s_max
+
+    def _keep(self, kept: Kept) -> Kept:
+        KEPT.set(kept)
+        self._youngest, self._kept_before_at, self._kept_at = kept, self._kept_at, time.perf_counter()
+        return kept
+
+    def _tell(self, kept: Kept, name: str, took: float, failure: str) -> None:
+        now_ns, now = self.now_ns(), time.perf_counter()
+        trace, own = self._ids(kept)
+        self.record(Span(trace, own, b"", name, SpanKind.SERVER, now_ns - round(took * _NS), now_ns, failure))
+        for correlation, kind, began, ended, failed in kept.calls:
+            span = span_of(derived_context(self._session, correlation))
+            times = (now_ns - round((now - began) * _NS), now_ns - round((now - ended) * _NS))
+            self.record(Span(trace, span, own, kind.__name__, SpanKind.CLIENT, *times, _code(failed)))
+
+    def _ids(self, kept: Kept) -> tuple[bytes, bytes]:
+        if kept.active is not None:
+            return kept.active.trace, kept.active.id
+        if not kept.calls:
+            return os.urandom(TRACE_BYTES), os.urandom(SPAN_BYTES)
+        longest, *_ = max(kept.calls, key=lambda call: call[3] - call[2])  # the daemon has exported that call too
+        return trace_of(derived_context(self._session, longest)), self.new_id()
+
+    def context(self, active: Active, correlation: int) -> bytes:
+        """Return the trace context for a call of a sampled operation."""
+        return active.trace + span_of(derived_context(self._session, correlation))
+
+    def undrawn(self) -> int:
+        """Return how many operations to skip before the next sample; geometric, so each has the same chance."""
+        if self._rate <= 0.0:
+            return _NEVER
+        if self._rate >= 1.0:
+            return 0
+        chance = 1.0 - random.random()  # noqa: S311  # not security-sensitive
+        return int(min(_NEVER, math.log(chance) / math.log1p(-self._rate)))
+
+    def now_ns(self) -> int:
+        """Return the wall-clock time in nanoseconds."""
+        return time.time_ns()
+
+    def new_id(self) -> bytes:
+        """Return a new span id."""
+        return os.urandom(SPAN_BYTES)
+
+    def record(self, span: Span) -> None:
+        """Queue a span for export, or drop it if the queue is full."""
+        if len(self._spans) < SPANS_MAX:
+            self._spans.append(span)
+        else:
+            self.dropped += 1
+
+    def take(self, most: int) -> Sequence[Span]:
+        """Remove and return up to `most` queued spans."""
+        return tuple(self._spans.popleft() for _ in range(min(most, len(self._spans))))
+
+    @property
+    def has_news(self) -> bool:
+        """Whether there are spans or a drop count to export."""
+        return bool(self._spans) or bool(self.dropped)
+
+
+def _code(failure: DwError | None) -> str:
+    """Return the error code for a span. A POSIX errno is a normal result, not a failure."""
+    return "" if failure is None or isinstance(failure, NamespaceRefusal) else failure.code
+
+
+TRACER: Final = Tracer()

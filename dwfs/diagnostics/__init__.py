@@ -1,0 +1,1 @@
+"""Records of slow operations and their analysis."""

@@ -1,0 +1,52 @@
+"""Detection of event loop lag in this process, and of CPU starvation in it and its daemon.
+
+Driven by the existing twice-per-second poll in dwfs.fuse.interrupts. A sample reads two small /proc files in 30 µs.
+"""
+
+import os
+from collections.abc import Callable
+from time import monotonic
+from typing import Final, TypeAlias
+
+from dwd.host.procfs import read_process_file
+from dwfs.diagnostics.slow_ops import Lately
+
+_STARVED_NS: Final = 50_000_000  # run queue wait between two samples; less is insignificant
+
+Turns: TypeAlias = tuple[int, int]  # nanoseconds running and waiting for a CPU since the process started
+
+
+class Lateness:
+    """The scheduler lag monitor of one mount."""
+
+    def __init__(self, lately: Lately, daemon: Callable[[], int], turns: Callable[[int], Turns]) -> None:
+        """`daemon` returns the daemon's current pid, or 0. `turns` returns a process's CPU times (turns_of)."""
+        self._lately = lately
+        self._daemon = daemon
+        self._turns_of = turns
+        self._turns: dict[int, Turns] = {}
+        self._looked = monotonic()
+
+    def came(self, late_s: float) -> None:
+        """Record that a timer fired `late_s` seconds late, and sample the scheduler statistics."""
+        self._lately.came_late(late_s)
+        now = monotonic()
+        before, self._turns = self._turns, {pid: self._turns_of(pid) for pid in (os.getpid(), self._daemon()) if pid}
+        if any(is_starved(before.get(pid, turns), turns) for pid, turns in self._turns.items()):
+            self._lately.was_starved(self._looked, now)
+        self._looked = now
+
+
+def is_starved(before: Turns, now: Turns) -> bool:
+    """Return whether a process waited significantly for a CPU between two samples, and longer than it ran."""
+    ran, waited = now[0] - before[0], now[1] - before[1]
+    return waited >= _STARVED_NS and waited > ran
+
+
+def turns_of(pid: int) -> Turns:
+    """Return the run and wait times of a process's main (event loop) thread, or zeros if unavailable."""
+    try:
+        ran, waited, _ = read_process_file(pid, "schedstat").split()
+    except (OSError, ValueError):
+        return 0, 0
+    return int(ran), int(waited)

@@ -1,0 +1,208 @@
+"""Open files and directories, by FUSE file handle.
+
+As with the kernel's errseq, fsync reports a failed background store once to every handle that was open at the time. If
+no fsync has reported it, the next opener of the file gets it from fsync, because one program may write and another make
+the data durable.
+
+The next write or close on each handle also returns the error once. That does not count as reporting it, because a
+process that exits with an inherited descriptor ignores the result.
+
+The file is *torn* until fsync reports the error or the file is truncated to zero. A rename never replaces another file
+with a torn one.
+"""
+
+import os
+from typing import Final, TypeVar
+
+import msgspec
+
+from dwd.model.ids import InodeNumber
+from dwfs.cache.inodes import Asked
+from dwfs.cache.kept_pages import KeptPages, RefusedPages
+from dwfs.cache.pages import DirectoryPage
+from dwfs.client.calls import Call
+from dwfs.diagnostics.reports import Listing
+
+_DURABLE_FLAGS: Final = os.O_SYNC | os.O_DSYNC
+_UNTOLD_MAX: Final = 10_000  # closed files with unreported errors; the oldest are dropped
+
+
+class FileHandle(msgspec.Struct, eq=False):
+    """One open file."""
+
+    number: InodeNumber
+    append: bool
+    writes: bool
+    durable: bool  # every write is on stable storage before it returns
+    errors_seen: int  # the file's error count that fsync need not report
+    errors_hinted: int  # the same for write and close
+    opener: int  # pid of the opener in this pid namespace; 0 if unknown
+    spell: int  # Coherence.spell when it was opened
+    keeps_pages: bool  # the kernel may keep its previously cached pages
+    uncapped: int = 1  # the exclusive period in which the file had no capabilities; in the first, the kernel checks
+    atime_due: bool = True  # the next read checks whether to update atime
+
+
+class DirectoryHandle(msgspec.Struct, eq=False):
+    """One open directory, with its current page and the prefetch of the next."""
+
+    number: InodeNumber
+    opener: int
+    page: DirectoryPage | None = None
+    ahead: tuple[Asked, Call] | None = None
+    forgotten: int = 0  # count of full invalidations when the page was requested
+    sheds: int = 0  # count of inode cache evictions when the page was built
+    listing: Listing | None = None  # timing record, for a large directory
+
+
+class _OpenFile(msgspec.Struct, eq=False):
+    """State shared by all handles of one file."""
+
+    handles: int = 0
+    writers: int = 0
+    errors: int = 0  # incremented on every failure
+    told: int = 0  # the error count that fsync has reported
+    errno: int = 0  # of the last failure
+
+
+_Handle = TypeVar("_Handle", FileHandle, DirectoryHandle)
+
+
+class Handles:
+    """The tables of file and directory handles."""
+
+    def __init__(self) -> None:
+        self._next = 1
+        self._closed: tuple[int, int] = (0, 0)  # the last handle closed, and its opener
+        self._kept = KeptPages()
+        self.refused = RefusedPages()
+        self._files: dict[int, FileHandle] = {}
+        self._directories: dict[int, DirectoryHandle] = {}
+        self._open: dict[InodeNumber, _OpenFile] = {}
+        self._untold: dict[InodeNumber, int] = {}  # errno to report to each file's next opener
+        self.unheard: set[InodeNumber] = set()  # files that failed while closed, until fsync reports it
+        self.torn: dict[InodeNumber, int] = {}  # errno by file; limited to _UNTOLD_MAX
+
+    def open_file(self, number: InodeNumber, flags: int, *, durable: bool, opener: int = 0, spell: int = 0) -> int:
+        """Add an open file and return its handle number."""
+        shared = self._open.get(number)
+        if shared is None:
+            untold = self._untold.pop(number, 0)
+            shared = self._open[number] = _OpenFile(errors=int(untold > 0), errno=untold)
+        shared.handles += 1
+        handle = FileHandle(
+            number,
+            append=bool(flags & os.O_APPEND),
+            writes=flags & os.O_ACCMODE != os.O_RDONLY,
+            durable=durable or bool(flags & _DURABLE_FLAGS),
+            errors_seen=shared.told,
+            errors_hinted=shared.errors,
+            opener=opener,
+            spell=spell,
+            keeps_pages=self._kept.open(number, spell),
+        )
+        shared.writers += handle.writes
+        return self._add(self._files, handle)
+
+    def file(self, fh: int) -> FileHandle:
+        """Return an open file by handle number."""
+        return self._files[fh]
+
+    def close_file(self, fh: int) -> FileHandle:
+        """Remove an open file."""
+        handle = self._files.pop(fh)
+        self._closed = fh, handle.opener
+        shared = self._open[handle.number]
+        shared.handles -= 1
+        shared.writers -= handle.writes
+        if not shared.handles:
+            del self._open[handle.number]
+            if shared.told != shared.errors:
+                self._keep(handle.number, shared.errno)
+        return handle
+
+    def is_open(self, number: InodeNumber) -> bool:
+        """Return whether a file is open."""
+        return number in self._open
+
+    def is_open_for_writing(self, number: InodeNumber) -> bool:
+        """Return whether a file is open for writing."""
+        shared = self._open.get(number)
+        return shared is not None and shared.writers > 0
+
+    def open_directory(self, number: InodeNumber, opener: int = 0) -> int:
+        """Add an open directory and return its handle number."""
+        return self._add(self._directories, DirectoryHandle(number, opener))
+
+    def directory(self, fh: int) -> DirectoryHandle:
+        """Return an open directory by handle number."""
+        return self._directories[fh]
+
+    def directories_of(self, number: InodeNumber) -> list[DirectoryHandle]:
+        """Return all handles of one directory."""
+        return [handle for handle in self._directories.values() if handle.number == number]
+
+    def close_directory(self, fh: int) -> DirectoryHandle:
+        """Remove an open directory."""
+        handle = self._directories.pop(fh)
+        self._closed = fh, handle.opener
+        return handle
+
+    def opener(self, fh: int) -> int:
+        """Return the pid that opened a handle, including the one just closed, or 0 if unknown."""
+        handle = self._files.get(fh) or self._directories.get(fh)
+        if handle is not None:
+            return handle.opener
+        closed, opener = self._closed
+        return opener if fh == closed else 0
+
+    def number_of(self, fh: int) -> int:
+        """Return the inode number of a handle, or 0 if it is closed."""
+        handle = self._files.get(fh) or self._directories.get(fh)
+        return 0 if handle is None else handle.number
+
+    def failed(self, number: InodeNumber, errno: int) -> bool:
+        """Record that a file's data could not be stored; return False if the file has no open handle."""
+        self.refused.add(number)
+        self.torn[number] = errno
+        if len(self.torn) > _UNTOLD_MAX:
+            del self.torn[next(iter(self.torn))]
+        shared = self._open.get(number)
+        if shared is None:
+            self.unheard.add(number)
+            self._keep(number, errno)
+            return False
+        shared.errors += 1
+        shared.errno = errno
+        return True
+
+    def take_error(self, handle: FileHandle) -> int:
+        """Return the errno that fsync has yet to report on this handle, or 0, and mark it reported."""
+        shared = self._open[handle.number]
+        if handle.errors_seen == shared.errors:
+            return 0
+        handle.errors_seen = handle.errors_hinted = shared.told = shared.errors
+        self.unheard.discard(handle.number)
+        self.torn.pop(handle.number, None)
+        return shared.errno
+
+    def hint_error(self, handle: FileHandle) -> int:
+        """Return, once, the errno of a failure since this handle was opened, or 0. For write and close."""
+        shared = self._open[handle.number]
+        if handle.errors_hinted == shared.errors:
+            return 0
+        handle.errors_hinted = shared.errors
+        return shared.errno
+
+    def _keep(self, number: InodeNumber, errno: int) -> None:
+        self._untold[number] = errno
+        if len(self._untold) > _UNTOLD_MAX:
+            oldest = next(iter(self._untold))
+            del self._untold[oldest]
+            self.unheard.discard(oldest)
+
+    def _add(self, table: dict[int, _Handle], handle: _Handle) -> int:
+        fh = self._next
+        self._next += 1
+        table[fh] = handle
+        return fh

@@ -1,0 +1,82 @@
+"""Notifications to the kernel: cache invalidations and page cache stores.
+
+These calls may block on a handler, so they run in a thread and never under a lock. They cannot be interrupted, so the
+mount keeps serving requests until the last one has returned.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import pyfuse3
+import trio
+
+from dwd.model.ids import InodeNumber
+
+log = logging.getLogger("dwfs.engine")
+
+
+class Notices:
+    """The kernel notifications in progress."""
+
+    def __init__(self) -> None:
+        self._given: set[trio.Event] = set()  # each is set when its thread has returned
+        self._is_ended = False
+
+    async def give(self, tell: Callable[[], None]) -> None:
+        """Run `tell` in a thread, unless the mount is shutting down."""
+        if self._is_ended:
+            return
+        self._given.add(given := trio.Event())
+        try:
+            await trio.to_thread.run_sync(tell)
+        finally:
+            self._given.remove(given)
+            given.set()
+
+    async def end(self) -> None:
+        """Stop accepting notifications and wait for those in progress."""
+        self._is_ended = True
+        for given in list(self._given):
+            await given.wait()
+
+
+NOTICES: Final = Notices()  # one mount per process
+
+
+async def drop_attributes(numbers: Sequence[InodeNumber]) -> None:
+    """Invalidate the kernel's attributes of these inodes, including those in unprocessed replies."""
+
+    def tell() -> None:
+        for number in numbers:
+            _tell(number, lambda inode: pyfuse3.invalidate_inode(inode, attr_only=True))
+
+    if numbers:
+        await NOTICES.give(tell)
+
+
+async def drop_pages(number: InodeNumber) -> None:
+    """Invalidate the kernel's attributes and pages of an inode."""
+    await NOTICES.give(partial(_tell, number, pyfuse3.invalidate_inode))
+
+
+async def feed_pages(number: InodeNumber, offset: int, data: bytes | memoryview) -> None:
+    """Store file data in the kernel's page cache."""
+    await NOTICES.give(partial(_feed, number, offset, data))
+
+
+def _feed(number: InodeNumber, offset: int, data: bytes | memoryview) -> None:
+    try:
+        pyfuse3.notify_store(pyfuse3.InodeT(number), offset, data)  # type: ignore[arg-type]  # any buffer will do
+    except OSError as error:
+        log.debug(
+            "could not store pages of inode %d in the page cache: %s", number, error
+        )  # the kernel will read them on demand
+
+
+def _tell(number: InodeNumber, invalidate: Callable[[pyfuse3.InodeT], None]) -> None:
+    try:
+        invalidate(pyfuse3.InodeT(number))
+    except OSError as error:
+        log.debug("inode %d was not invalidated: %s", number, error)  # harmless: the kernel has not cached it

@@ -1,0 +1,102 @@
+"""Periodic push of this mount's metrics to the daemon, which publishes them on its node's metrics page.
+
+The daemon's Welcome sets the interval; without one, nothing is sent. A failed push is not retried, because the metrics
+are cumulative.
+"""
+
+import math
+import os
+import resource
+from typing import Final
+
+import trio
+
+from dwd.host.procfs import read_process_file
+from dwd.model.errors import DwError
+from dwd.wire.checks import SPANS_MAX
+from dwd.wire.messages import Measured, Spans
+from dwd.wire.mount_counters import MountFigures
+from dwfs.cache.dirty import Dirty
+from dwfs.client.client import Client
+from dwfs.client.tracing import TRACER
+from dwfs.engine.metrics import BLOCKS, DISK, INODES, METERS, Traffic
+
+_LEAST_S: Final = 0.1  # minimum interval, whatever the daemon requests
+_SPANS_S: Final = 0.5  # interval for sending pending spans
+_LOOK_S: Final = 10.0  # while disabled, how often to check whether a new daemon wants metrics
+
+
+class Reporter:
+    """The sender of one mount's metrics and trace spans."""
+
+    def __init__(self, client: Client, dirty: Dirty, traffic: Traffic) -> None:
+        self._client = client
+        self._dirty = dirty
+        self._traffic = traffic
+
+    @property
+    def _every_s(self) -> float:
+        """The push interval that the daemon requests, in seconds; 0 means never."""
+        wanted = self._client.measure_s
+        return max(_LEAST_S, wanted) if 0.0 < wanted < math.inf else 0.0
+
+    async def run(self) -> None:
+        """Push metrics until cancelled. The interval is reread each time, since a new daemon may change it."""
+        while True:
+            await trio.sleep(self._every_s or _LOOK_S)
+            await self.tell()
+
+    async def run_spans(self) -> None:
+        """Push trace spans until cancelled."""
+        while True:
+            await trio.sleep(_SPANS_S)
+            await self.tell_spans()
+
+    async def tell_spans(self) -> None:
+        """Send the pending spans. Spans that cannot be sent are counted as dropped and not retried."""
+        while TRACER.is_on and TRACER.has_news:
+            spans, dropped = TRACER.take(SPANS_MAX), TRACER.dropped
+            TRACER.dropped = 0
+            try:
+                await self._client.call(Spans(tuple(spans), dropped))
+            except DwError:
+                TRACER.dropped += dropped + len(spans)
+                return
+
+    async def tell(self) -> None:
+        """Send the current metrics, if the daemon wants them."""
+        if not self._every_s:
+            return
+        try:
+            await self._client.call(self.measured())
+        except DwError:
+            return
+
+    def measured(self) -> Measured:
+        """Return the current metrics."""
+        figures = MountFigures(
+            read_bytes=self._traffic.read,
+            written_bytes=self._traffic.written,
+            dirty_bytes=self._dirty.unstored_bytes,
+            waiting_calls=self._client.waiting,
+            connections=self._client.connections,
+            cpu_s=_processor_s(),
+            resident_bytes=_resident_bytes(),
+            inode_hits=INODES.hits,
+            inode_misses=INODES.misses,
+            block_hits=BLOCKS.hits,
+            block_misses=BLOCKS.misses,
+            disk_hits=DISK.hits,
+            disk_misses=DISK.misses,
+        )
+        return Measured(tuple(meter.read() for meter in METERS.values()), figures)
+
+
+def _processor_s() -> float:
+    used = resource.getrusage(resource.RUSAGE_SELF)
+    return used.ru_utime + used.ru_stime
+
+
+def _resident_bytes() -> int:
+    pages = read_process_file("self", "statm").split()[1]
+    return int(pages) * os.sysconf("SC_PAGE_SIZE")

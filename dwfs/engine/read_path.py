@@ -1,0 +1,99 @@
+"""The read path for files without dirty data.
+
+The sources, in order, are the block cache, the disk cache, data prefetched at open or by read-ahead, and the daemon.
+The block cache and read-ahead are used only while the inode is trusted. The others are also valid for a revision that
+was just fetched.
+"""
+
+from functools import partial
+
+from dwd.codec.buffer_pool import Buffer
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.readahead import Span
+from dwfs.client.client import Client
+from dwfs.client.waits import Patience
+from dwfs.engine.disk_cache import DiskCache
+from dwfs.engine.inodes import Inodes
+from dwfs.engine.metrics import BLOCKS
+from dwfs.engine.open_prefetch import Openings
+from dwfs.engine.page_cache_fill import Feeder
+from dwfs.engine.readahead import ReadingAhead
+
+
+class Reading:
+    """The read path shared by all handles of a mount."""
+
+    def __init__(  # noqa: PLR0913  # connects the engine's components
+        self,
+        *,
+        client: Client,
+        coherence: Coherence,
+        inodes: Inodes,
+        blocks: BlockCache,
+        disk: DiskCache,
+        feeder: Feeder,
+        patience: Patience,
+    ) -> None:
+        self._client = client
+        self._coherence = coherence
+        self._inodes = inodes
+        self._blocks = blocks
+        self._disk = disk
+        self._feeder = feeder
+        self._openings = Openings(client, inodes)
+        self._ahead = ReadingAhead(client, inodes, patience)
+
+    def opened(self, fh: int, number: InodeNumber) -> None:
+        """Start prefetching a file that was opened for reading, if it is small and not cached."""
+        inode = self._inodes.last_told(number)
+        if inode is None or not inode.allocated or inode.size > BLOCK_BYTES or self._disk.has(inode):
+            return
+        if self._coherence.trusts(number) and self._blocks.get(number, 0, inode.changed) is not None:
+            return
+        self._openings.ask(fh, inode)
+
+    def closed(self, fh: int) -> None:
+        """Discard the prefetched data of a closed handle."""
+        self._openings.drop(fh)
+        self._ahead.drop(fh)
+
+    async def read(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        """Read a range of a file at this revision. A small read also caches the surrounding block."""
+        if not self._coherence.trusts(inode.number):
+            self._ahead.drop(fh)
+            return await self._fetch(fh, inode, offset, length)
+        index = offset // BLOCK_BYTES
+        start = index * BLOCK_BYTES
+        if inode.size > BLOCK_BYTES and (length > SMALL_BYTES_MAX or offset + length > start + BLOCK_BYTES):
+            return await self._disk.read(inode, offset, length, partial(self._ask_in_stream, fh, inode, offset, length))
+        block = self._blocks.get(inode.number, index, inode.changed)
+        if block is not None:
+            BLOCKS.hits += 1
+        else:
+            BLOCKS.misses += 1
+            around = Span(start, min(start + BLOCK_BYTES, inode.size))
+            ask = partial(self._ask_for_block, fh, inode, Span(offset, offset + length), around)
+            block = bytes(await self._disk.read(inode, start, around.length, ask))
+            self._blocks.put(inode.number, index, inode.changed, block)
+            self._feeder.missed(inode)
+        return block[offset - start : offset - start + length]
+
+    async def _fetch(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        return await self._disk.read(inode, offset, length, partial(self._ask, fh, inode, offset, length))
+
+    async def _ask(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        whole = await self._openings.take(fh, inode)
+        if whole is not None:
+            return whole[offset : offset + length]
+        return await self._client.read(inode.number, offset, length)
+
+    async def _ask_for_block(self, fh: int, inode: Inode, read: Span, block: Span) -> Buffer:
+        early = await self._ahead.read_block(fh, inode, read, block) if inode.size > BLOCK_BYTES else None
+        return await self._ask(fh, inode, block.start, block.length) if early is None else early
+
+    async def _ask_in_stream(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
+        early = await self._ahead.read(fh, inode, offset, length)
+        return await self._client.read(inode.number, offset, length) if early is None else early

@@ -1,0 +1,1 @@
+"""The pyfuse3 handlers, errno mapping and interrupts."""

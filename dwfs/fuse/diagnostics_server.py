@@ -1,0 +1,147 @@
+"""The mount's diagnostics socket, used by `dwfs why-slow` and `dwfs top`.
+
+Replies contain file names, so only root and the mount's own user receive one. The socket has an abstract address that
+includes the mount's device number, so a killed mount leaves no file behind.
+
+A client that does not send its request or read the reply is disconnected after _PATIENCE_S. Resolving a path through
+the daemon times out after _RESOLVE_S.
+"""
+
+import logging
+import os
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from time import monotonic
+from typing import Final, TypeVar
+
+import attrs
+import msgspec
+import pyfuse3
+import trio
+
+from dwd.model.errors import BadRequest, DwError
+from dwd.model.ids import InodeNumber
+from dwd.wire.messages import Found, Lookup
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.names import FREE, NameCache
+from dwfs.client.client import Client
+from dwfs.client.replies import expect
+from dwfs.diagnostics.reports import SLOW_S, Look, Slow, Stretch, address_of, decode_question
+from dwfs.diagnostics.slow_ops import LATELY, program_of
+from dwfs.engine.metrics_push import Reporter
+from dwfs.fuse.errno_map import lasting
+from dwfs.fuse.interrupts import Interrupter
+from dwfs.peers import peer_of
+
+_ASKERS_MAX: Final = 4  # concurrent clients; further ones wait
+_PATIENCE_S: Final = 5.0
+_RESOLVE_S: Final = 1.0
+_QUESTION_BYTES_MAX: Final = 64 * 1024
+_AGAIN_S: Final = 1.0
+_Done = TypeVar("_Done")
+
+log = logging.getLogger("dwfs.fuse")
+
+
+@attrs.frozen(eq=False)
+class LookServer:
+    """The diagnostics server of one mount."""
+
+    data: bytes
+    client: Client
+    names: NameCache
+    coherence: Coherence
+    reporter: Reporter
+    interrupter: Interrupter
+
+    async def run(self, device: str) -> None:
+        """Serve diagnostics requests until cancelled."""
+        limit = trio.Semaphore(_ASKERS_MAX)
+        with trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listening:
+            await _until_done(lambda: listening.bind(address_of(device)))
+            listening.listen(_ASKERS_MAX)
+            async with trio.open_nursery() as nursery:
+                while True:
+                    await limit.acquire()
+                    connected, _ = await _until_done(listening.accept)
+                    nursery.start_soon(self._serve, connected, limit)
+
+    async def _serve(self, connected: trio.socket.SocketType, limit: trio.Semaphore) -> None:
+        try:
+            with connected, trio.move_on_after(_PATIENCE_S):
+                if peer_of(connected).user in {0, os.getuid()}:
+                    await self._answer(trio.SocketStream(connected))
+        except (OSError, trio.BrokenResourceError, BadRequest) as error:
+            log.info("diagnostics request failed: %s", error)
+        finally:
+            limit.release()
+
+    async def _answer(self, stream: trio.SocketStream) -> None:
+        question = bytearray()
+        async for some in stream:
+            question += some
+            if len(question) > _QUESTION_BYTES_MAX:
+                return
+        asked = decode_question(question)
+        await stream.send_all(msgspec.msgpack.encode(self.look(await self._resolve(asked.path))))
+
+    def look(self, number: int) -> Look:
+        """Return a snapshot of the mount's current diagnostics."""
+        measured = self.reporter.measured()
+        return Look(
+            clock=monotonic(),
+            pid=os.getpid(),
+            data=self.data,
+            daemon=self.client.daemon,
+            number=number,
+            slow=(*LATELY.slow(), *self._lasting()),
+            listings=tuple(LATELY.listings()),
+            late=tuple(LATELY.late()),
+            starved=tuple(LATELY.starved()),
+            away=tuple(LATELY.away()),
+            operations=measured.operations,
+            requesters=tuple(LATELY.requesters()),
+            figures=measured.figures,
+            exclusive=self.coherence.exclusive,
+            tasks=trio.lowlevel.current_statistics().tasks_living,
+        )
+
+    def _lasting(self) -> Iterable[Slow]:
+        """Yield the slow operations that are still waiting."""
+        seen = set[int]()
+        for wait in self.interrupter.waits():
+            operation = lasting(wait.task) if id(wait.task) not in seen else None
+            seen.add(id(wait.task))
+            if operation is not None and operation.seconds >= SLOW_S:
+                began = max(operation.began, operation.ended - (trio.current_time() - wait.since))
+                waits = (Stretch(began, operation.ended, wait.what),)
+                pid, program = program_of(operation.pid)
+                yield msgspec.structs.replace(operation, waits=waits, lasts=True, pid=pid, program=program)
+
+    async def _resolve(self, path: Sequence[bytes]) -> int:
+        """Return the inode number of a path, or 0 if it does not exist or the lookup times out."""
+        number = InodeNumber(pyfuse3.ROOT_INODE)
+        with trio.move_on_after(_RESOLVE_S) as scope:
+            for name in path:
+                known = self.names.get(number, name)
+                number = known if known is not None else await self._look_up(number, name)
+                if number == FREE:
+                    break
+        return 0 if scope.cancelled_caught else number
+
+    async def _look_up(self, parent: InodeNumber, name: bytes) -> InodeNumber:
+        try:
+            found = expect(await self.client.call(Lookup(parent, name)), Found).inode
+        except DwError:
+            return FREE
+        return FREE if found is None else found.number
+
+
+async def _until_done(attempt: Callable[[], Awaitable[_Done]]) -> _Done:
+    """Retry until it succeeds: a previous mount may still hold the address, or descriptors may have run out."""
+    while True:
+        try:
+            return await attempt()
+        except OSError as error:
+            log.info("the diagnostics socket is not available yet: %s", error)
+            await trio.sleep(_AGAIN_S)

@@ -1,0 +1,160 @@
+"""The wrapper around every FUSE handler: errno mapping, metrics, tracing and task inspection.
+
+No other module raises FUSEError.
+"""
+
+import errno
+import functools
+import gc
+import inspect
+import logging
+from collections.abc import Callable, Coroutine
+from time import perf_counter
+from types import FrameType
+from typing import Final, ParamSpec, TypeAlias, TypeVar, cast
+
+import pyfuse3
+import trio
+
+from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
+from dwfs.client.fd_poller import REQUESTS
+from dwfs.client.replies import DaemonFault
+from dwfs.client.tracing import KEPT, PLAIN_S, TRACER
+from dwfs.client.waits import Interrupted
+from dwfs.diagnostics.reports import SLOW_S, Slow
+from dwfs.diagnostics.slow_ops import LATELY
+from dwfs.engine.metrics import METERS, Meter
+
+_Parameters = ParamSpec("_Parameters")
+_Result = TypeVar("_Result")
+_Handler: TypeAlias = Callable[_Parameters, Coroutine[None, None, _Result]]
+_Arguments: TypeAlias = tuple[object, ...]
+
+_NUMBERED: Final = (NamespaceRefusal, DaemonFault)
+_ASKERS: Final[dict[str, Callable[[_Arguments], int]]] = {}  # by operation; in a closure, each request would copy it
+_LINKS_MAX: Final = 16  # there are five coroutines between a pyfuse3 task and the handler
+
+log = logging.getLogger("dwfs.fuse")
+
+
+def errno_of(error: DwError) -> int:
+    """Return the errno for an application. Errors about the daemon rather than the request become EIO."""
+    if isinstance(error, _NUMBERED):
+        return error.number or errno.EIO
+    if isinstance(error, Interrupted):
+        return errno.EINTR
+    return errno.ENOSPC if isinstance(error, NoSpace) else errno.EIO
+
+
+def answering(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameters, _Result]:
+    """Wrap a pyfuse3 handler to convert engine errors and to record metrics under the handler's name.
+
+    Every request passes through here, so the common path is inlined and only rare cases make calls. Other programs run
+    on the core between requests, so each object touched here costs a CPU cache miss (ADR 19).
+    """
+    meter = METERS[handler.__name__]
+    _ASKERS[meter.operation] = _asker_of(handler)
+
+    @functools.wraps(handler)
+    async def answer(*args: object) -> _Result:  # pyfuse3 passes only positional arguments
+        if not meter.left:
+            meter.begin_run(REQUESTS.last)
+            began = perf_counter()
+        else:
+            meter.left -= 1
+            began = REQUESTS.last
+        try:
+            result = await handler(*args)  # type: ignore[call-arg, arg-type]
+        except DwError as error:
+            _end(meter, args, began, error)
+            raise pyfuse3.FUSEError(errno_of(error)) from None
+        if perf_counter() - began < REQUESTS.plain_s:
+            meter.plain += 1
+            return result
+        _end(meter, args, began, None)
+        return result
+
+    return cast("_Handler[_Parameters, _Result]", answer)
+
+
+def _end(meter: Meter, arguments: _Arguments, began: float, error: DwError | None) -> None:
+    """Record a finished request that missed the fast path or began a run."""
+    took, kept, failure = perf_counter() - began, KEPT.get(), ""
+    thread = _ASKERS[meter.operation](arguments)
+    if error is None:
+        if took < PLAIN_S and not (kept and kept.calls):
+            meter.sample = thread, took
+    elif not isinstance(error, NamespaceRefusal):
+        meter.failed += 1
+        failure = error.code
+        log.warning("%s: %s", meter.operation, error)
+    meter.book(thread, took)
+    if took >= SLOW_S:
+        slow = _told(meter.operation, arguments, thread, (began, began + took), failure)
+        LATELY.was_slow(trio.lowlevel.current_task(), slow)
+    TRACER.end(meter.operation, took, failure)
+
+
+def _asker_of(handler: _Handler[_Parameters, _Result]) -> Callable[[_Arguments], int]:
+    """Return a function that finds the requesting thread from a handler's arguments.
+
+    It uses the request context or else the opener of the handle, and returns 0 if the thread is unknown.
+    """
+    names = inspect.signature(handler).parameters
+    if "ctx" in names:
+        return lambda args: cast("pyfuse3.RequestContext", args[-1]).pid
+    if "fh" in names:
+        return lambda args: LATELY.handles.opener(cast("int", args[1]))
+    return lambda _: 0
+
+
+def _told(
+    operation: str, arguments: tuple[object, ...], thread: int, times: tuple[float, float], failure: str = ""
+) -> Slow:
+    """Build the `Slow` record of an operation. A handler without a context takes a file handle."""
+    number, name = 0, b""
+    match arguments:
+        case (_, int() as number, bytes() as name, *_, pyfuse3.RequestContext()):
+            pass
+        case (_, int() as number, *_, pyfuse3.RequestContext()):
+            pass
+        case (_, int() as fh, *_):
+            number = LATELY.handles.number_of(fh)
+        case _:
+            pass
+    return Slow(operation, *times, pid=thread, number=number, name=name, failure=failure)
+
+
+def lasting(task: trio.lowlevel.Task) -> Slow | None:
+    """Return the operation in which a task is waiting, or None if it is not handling a request."""
+    frame = _frame_of(task)
+    if frame is None:
+        return None
+    known = frame.f_locals
+    thread = _ASKERS[known["meter"].operation](known["args"])
+    return _told(known["meter"].operation, known["args"], thread, (known["began"], perf_counter()))
+
+
+def arguments_of(task: trio.lowlevel.Task) -> tuple[object, ...]:
+    """Return the arguments of the handler in which a task is waiting; empty if there is none."""
+    frame = _frame_of(task)
+    arguments: tuple[object, ...] = () if frame is None else frame.f_locals["args"]
+    return arguments
+
+
+def _frame_of(task: trio.lowlevel.Task) -> FrameType | None:
+    link: object = task.coro
+    for _ in range(_LINKS_MAX):
+        frame: FrameType | None = getattr(link, "cr_frame", None)
+        if frame is not None and frame.f_globals is globals():  # answer(), above: nothing else here is a coroutine
+            return frame
+        link = _awaited(link)
+    return None
+
+
+def _awaited(link: object) -> object:
+    """Return what a coroutine awaits. Cython wraps its coroutines and exposes them only to the GC."""
+    if hasattr(link, "cr_await"):
+        awaited: object = link.cr_await
+        return awaited
+    return next((each for each in gc.get_referents(link) if hasattr(each, "cr_await")), None)

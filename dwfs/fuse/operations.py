@@ -1,0 +1,390 @@
+"""The pyfuse3 request handlers: decode, call the engine, encode. They contain no policy.
+
+The kernel checks permissions (default_permissions), so the handlers do not, and `access` is never called.
+"""
+# ruff: noqa: ARG002  the signatures are pyfuse3's
+
+import errno
+import os
+import stat
+from collections.abc import Sequence
+from functools import partial
+from operator import attrgetter
+from typing import Final, cast
+
+import pyfuse3
+import trio
+
+from dwd.host.procfs import supplementary_groups
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.limits import NAME_BYTES_MAX
+from dwd.model.units import KIB
+from dwd.statemachine.schema.commands import MakeNode, Rename, SetAttributes
+from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+from dwfs.cache.coherence import Coherence
+from dwfs.engine.directories import Directories
+from dwfs.engine.files import Files
+from dwfs.engine.metrics import Traffic
+from dwfs.engine.namespace import Namespace
+from dwfs.engine.orphans import Orphans
+from dwfs.fuse.errno_map import answering
+
+_BLOCK_BYTES: Final = 4 * KIB  # block size reported by statfs
+_FIELDS: Final = attrgetter(*(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime")))
+_PREFERRED_BYTES: Final = 512 * KIB  # st_blksize of a file: what cp reads and writes at a time
+_LISTED_BYTES: Final = 4 * KIB  # st_blksize of a directory: see _entry
+_ALL_PERMISSIONS: Final = 0o777  # the mode of a symbolic link, and the only bits that a umask clears
+_RENAME_WHITEOUT: Final = 4  # renameat2(2) flag that pyfuse3 does not define
+_RENAME_FLAGS: Final = pyfuse3.RENAME_EXCHANGE | pyfuse3.RENAME_NOREPLACE | _RENAME_WHITEOUT
+
+_TIME_MIN: Final = -(1 << 63)
+_TIME_MAX: Final = (1 << 63) - 1
+
+
+class Operations(pyfuse3.Operations):
+    """The FUSE operations, each forwarded to the engine."""
+
+    supports_dot_lookup = True
+    enable_writeback_cache = False
+    enable_acl = True
+
+    def __init__(
+        self, namespace: Namespace, files: Files, directories: Directories, orphans: Orphans, coherence: Coherence
+    ) -> None:
+        super().__init__()
+        self._namespace = namespace
+        self._files = files
+        self._directories = directories
+        self._orphans = orphans
+        self._coherence = coherence
+        self.traffic: Final = Traffic()
+        self.initialized = trio.Event()
+
+    def init(self) -> None:
+        """Signal that the kernel has sent FUSE_INIT."""
+        self.initialized.set()
+
+    @answering
+    async def lookup(
+        self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        """Look up a name. A missing name is cached as a negative entry, with inode number 0."""
+        inode = await self._namespace.lookup(InodeNumber(parent_inode), name)
+        if inode is None:
+            return self._absent()
+        entry = self._packed(inode)
+        if not self._coherence.exclusive:
+            entry.attr_timeout = self._namespace.found_lifetime(inode.number)
+        return entry
+
+    async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
+        """Drop the kernel's references to inodes."""
+        self._orphans.forgotten((InodeNumber(number), count) for number, count in inode_list)
+
+    @answering
+    async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        """Return an inode's attributes."""
+        entry = self._packed(await self._namespace.attributes(InodeNumber(inode)))
+        if not self._coherence.exclusive:
+            entry.attr_timeout = self._coherence.leases.lifetime(InodeNumber(inode))
+        return entry
+
+    @answering
+    async def setattr(
+        self,
+        inode: pyfuse3.InodeT,
+        attr: pyfuse3.EntryAttributes,
+        fields: pyfuse3.SetattrFields,
+        fh: pyfuse3.FileHandleT | None,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        """Handle chmod, chown, truncate and utimens.
+
+        A request with no fields comes from a write or a no-op chown, and clears the setuid and setgid bits.
+        """
+        mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
+        if not any(_FIELDS(fields)):
+            mode = await self._files.mode_without_privileges(InodeNumber(inode))
+        only_times = (fields.update_atime or fields.update_mtime) and not fields.update_size
+        if ctx.uid and not only_times and (mode is None or mode & stat.S_ISGID):
+            mode = await self._files.mode_to_set(InodeNumber(inode), mode, partial(_is_member, ctx))
+        change = SetAttributes(
+            number=InodeNumber(inode),
+            mode=mode,
+            uid=attr.st_uid if fields.update_uid else None,
+            gid=attr.st_gid if fields.update_gid else None,
+            size=attr.st_size if fields.update_size else None,
+            atime=_storable(attr.st_atime_ns) if fields.update_atime else None,
+            mtime=_storable(attr.st_mtime_ns) if fields.update_mtime else None,
+            privileged=ctx.uid == 0,
+        )
+        return self._packed(await self._namespace.set_attributes(change))
+
+    @answering
+    async def readlink(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileNameT:
+        """Return the target of a symbolic link."""
+        return await self._namespace.target(InodeNumber(inode))
+
+    @answering
+    async def mknod(
+        self,
+        parent_inode: pyfuse3.InodeT,
+        name: pyfuse3.FileNameT,
+        mode: pyfuse3.ModeT,
+        rdev: int,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        """Create a regular file, device, FIFO or socket."""
+        return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx, device=rdev)))
+
+    @answering
+    async def mkdir(
+        self,
+        parent_inode: pyfuse3.InodeT,
+        name: pyfuse3.FileNameT,
+        mode: pyfuse3.ModeT,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        """Create a directory."""
+        return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx)))
+
+    @answering
+    async def symlink(
+        self,
+        parent_inode: pyfuse3.InodeT,
+        name: pyfuse3.FileNameT,
+        target: pyfuse3.FileNameT,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        """Create a symbolic link."""
+        node = _node(parent_inode, name, stat.S_IFLNK | _ALL_PERMISSIONS, ctx, target=target)
+        return self._packed(await self._namespace.make(node))
+
+    @answering
+    async def unlink(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
+        """Remove a directory entry."""
+        await self._namespace.unlink(InodeNumber(parent_inode), name)
+
+    @answering
+    async def rmdir(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
+        """Remove a directory."""
+        await self._namespace.remove_directory(InodeNumber(parent_inode), name)
+
+    @answering
+    async def rename(
+        self,
+        parent_inode_old: pyfuse3.InodeT,
+        name_old: pyfuse3.FileNameT,
+        parent_inode_new: pyfuse3.InodeT,
+        name_new: pyfuse3.FileNameT,
+        flags: pyfuse3.FlagT,
+        ctx: pyfuse3.RequestContext,
+    ) -> None:
+        """Rename or exchange entries. RENAME_WHITEOUT, used by overlayfs, leaves a whiteout at the old name."""
+        exchange, replace = bool(flags & pyfuse3.RENAME_EXCHANGE), not flags & pyfuse3.RENAME_NOREPLACE
+        if flags & ~_RENAME_FLAGS or (exchange and flags != pyfuse3.RENAME_EXCHANGE):
+            raise NamespaceRefusal(errno.EINVAL)
+        old, new = InodeNumber(parent_inode_old), InodeNumber(parent_inode_new)
+        if flags & _RENAME_WHITEOUT:
+            left = (InodeNumber(0), ctx.uid, ctx.gid)
+            await self._namespace.rename(LeaveWhiteout(old, name_old, new, name_new, replace, *left))
+        else:
+            await self._namespace.rename(Rename(old, name_old, new, name_new, replace, exchange))
+
+    @answering
+    async def link(
+        self,
+        inode: pyfuse3.InodeT,
+        new_parent_inode: pyfuse3.InodeT,
+        new_name: pyfuse3.FileNameT,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        """Create a hard link."""
+        return self._packed(await self._namespace.link(InodeNumber(inode), InodeNumber(new_parent_inode), new_name))
+
+    @answering
+    async def create(
+        self,
+        parent_inode: pyfuse3.InodeT,
+        name: pyfuse3.FileNameT,
+        mode: pyfuse3.ModeT,
+        flags: pyfuse3.FlagT,
+        ctx: pyfuse3.RequestContext,
+    ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
+        """Create a file and open it."""
+        node = _node(parent_inode, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
+        made = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
+        return self._file_info(self._files.opened(made.number, flags, ctx.pid)), self._packed(made)
+
+    @answering
+    async def open(self, inode: pyfuse3.InodeT, flags: pyfuse3.FlagT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
+        """Open a file."""
+        fh = await self._files.open(
+            InodeNumber(inode), flags, privileged=ctx.uid == 0, opener=ctx.pid, is_member=partial(_is_member, ctx)
+        )
+        return self._file_info(fh)
+
+    @answering
+    async def read(self, fh: pyfuse3.FileHandleT, off: int, size: int) -> bytes:
+        """Read file data. pyfuse3 accepts any buffer, despite its type stubs."""
+        data = await self._files.read(fh, off, size)
+        self.traffic.read += len(data)
+        return cast("bytes", data)
+
+    @answering
+    async def write(self, fh: pyfuse3.FileHandleT, off: int, buf: bytes) -> int:
+        """Write file data and return the number of bytes accepted."""
+        taken = await self._files.write(fh, off, buf)
+        self.traffic.written += taken
+        return taken
+
+    @answering
+    async def flush(self, fh: pyfuse3.FileHandleT) -> None:
+        """Handle the close of a file descriptor."""
+        await self._files.flush(fh)
+
+    @answering
+    async def fsync(self, fh: pyfuse3.FileHandleT, datasync: bool) -> None:  # noqa: FBT001  pyfuse3's signature
+        """Make a file durable."""
+        await self._files.fsync(fh)
+
+    async def release(self, fh: pyfuse3.FileHandleT) -> None:
+        """Release a file handle. Like forget, it is not metered: it cannot fail or block, and no caller waits."""
+        self._files.release(fh)
+
+    @answering
+    async def opendir(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:
+        """Open a directory."""
+        return self._directories.open(InodeNumber(inode), ctx.pid)
+
+    @answering
+    async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
+        """Reply with as many entries, including attributes, as fit."""
+        lifetime = self._coherence.lifetime(trio.current_time())
+
+        directory, other = _entry(lifetime, _LISTED_BYTES), _entry(lifetime, _PREFERRED_BYTES)  # pyfuse3 copies them
+
+        def take(name: bytes, shown: Inode, cookie: int) -> bool:
+            entry = directory if stat.S_ISDIR(shown.mode) else other
+            _fill(entry, shown)
+            return pyfuse3.readdir_reply(token, name, entry, cookie)
+
+        await self._directories.feed(fh, start_id, take)
+
+    @answering
+    async def releasedir(self, fh: pyfuse3.FileHandleT) -> None:
+        """Close a directory."""
+        self._orphans.closed(self._directories.close(fh))
+
+    @answering
+    async def fsyncdir(self, fh: pyfuse3.FileHandleT, datasync: bool) -> None:  # noqa: FBT001  pyfuse3's signature
+        """Make a directory's entries durable."""
+        await self._directories.sync(fh)
+
+    @answering
+    async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:
+        """Return capacity, free space and inode counts."""
+        space = await self._namespace.space()
+        room = space.available // _BLOCK_BYTES
+        data = pyfuse3.StatvfsData()
+        data.f_bsize = data.f_frsize = _BLOCK_BYTES
+        data.f_blocks = space.total // _BLOCK_BYTES
+        data.f_bfree = data.f_bavail = room
+        data.f_files = space.inodes + room  # one free inode per free block
+        data.f_ffree = data.f_favail = room
+        data.f_namemax = NAME_BYTES_MAX
+        return data
+
+    @answering
+    async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
+        """Return the value of an extended attribute."""
+        return await self._namespace.xattr(InodeNumber(inode), name)
+
+    @answering
+    async def listxattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> Sequence[pyfuse3.XAttrNameT]:
+        """Return the names of an inode's extended attributes."""
+        return await self._namespace.xattrs(InodeNumber(inode), privileged=ctx.uid == 0)
+
+    @answering
+    async def setxattr(
+        self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, value: bytes, ctx: pyfuse3.RequestContext
+    ) -> None:
+        """Set an extended attribute. pyfuse3 has already handled XATTR_CREATE and XATTR_REPLACE.
+
+        It does not pass on FUSE_SETXATTR_ACL_KILL_SGID, so group membership is checked here.
+        """
+        await self._namespace.set_xattr(InodeNumber(inode), name, value, is_member=partial(_is_member, ctx))
+
+    @answering
+    async def removexattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> None:
+        """Remove an extended attribute."""
+        await self._namespace.remove_xattr(InodeNumber(inode), name)
+
+    def _packed(self, inode: Inode) -> pyfuse3.EntryAttributes:
+        return _pack(inode, self._coherence.lifetime(trio.current_time()))
+
+    def _absent(self) -> pyfuse3.EntryAttributes:
+        lifetime = self._coherence.lifetime(trio.current_time())
+        if not lifetime:
+            raise NamespaceRefusal(errno.ENOENT)
+        entry = pyfuse3.EntryAttributes()
+        entry.st_ino = pyfuse3.InodeT(0)
+        entry.entry_timeout = entry.attr_timeout = lifetime
+        return entry
+
+    def _file_info(self, fh: int) -> pyfuse3.FileInfo:
+        return pyfuse3.FileInfo(fh=pyfuse3.FileHandleT(fh), keep_cache=self._files.keeps_cache(fh))
+
+
+def _pack(inode: Inode, lifetime: float) -> pyfuse3.EntryAttributes:
+    entry = _entry(lifetime, _LISTED_BYTES if inode.is_directory else _PREFERRED_BYTES)
+    _fill(entry, inode)
+    return entry
+
+
+def _entry(lifetime: float, preferred_bytes: int) -> pyfuse3.EntryAttributes:
+    """Return an entry with the fields that do not depend on the inode.
+
+    The C library reads a directory in chunks of its st_blksize, but at least 32 KiB. With 512 KiB, a program would wait
+    for thousands of entries before getting the first, and the daemon would then wait for the program.
+    """
+    entry = pyfuse3.EntryAttributes()
+    entry.entry_timeout = entry.attr_timeout = lifetime
+    entry.st_blksize = preferred_bytes
+    return entry
+
+
+def _fill(entry: pyfuse3.EntryAttributes, inode: Inode) -> None:
+    entry.st_ino = inode.number
+    entry.st_mode = inode.mode
+    entry.st_nlink = inode.links
+    entry.st_uid = inode.uid
+    entry.st_gid = inode.gid
+    entry.st_rdev = inode.device
+    entry.st_size = inode.size
+    entry.st_blocks = inode.stat_blocks
+    entry.st_atime_ns = inode.atime
+    entry.st_mtime_ns = inode.mtime
+    entry.st_ctime_ns = inode.ctime
+
+
+def _is_member(context: pyfuse3.RequestContext, group: int) -> bool:
+    """Return whether the caller is root or a member of the group."""
+    if context.uid == 0 or context.gid == group:
+        return True
+    return group in supplementary_groups(context.pid)
+
+
+def _storable(time: int) -> int:
+    """Clamp a timestamp to the supported range, 1677 to 2262, as other file systems do for theirs."""
+    return max(_TIME_MIN, min(time, _TIME_MAX))
+
+
+def _node(
+    parent: int, name: bytes, mode: int, ctx: pyfuse3.RequestContext, *, device: int = 0, target: bytes = b""
+) -> MakeNode:
+    """Build a MakeNode. The daemon picks the inode number, and ignores the umask under a default ACL."""
+    masked = 0 if stat.S_ISLNK(mode) else mode & ctx.umask & _ALL_PERMISSIONS
+    return MakeNode(InodeNumber(parent), name, InodeNumber(0), mode & ~masked, ctx.uid, ctx.gid, device, target, masked)

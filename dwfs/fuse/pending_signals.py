@@ -1,0 +1,55 @@
+"""Detection, through /proc, of pending signals that should interrupt a waiting process.
+
+The kernel reports signals to a FUSE file system with INTERRUPT, which libfuse consumes and pyfuse3 does not pass on.
+Until the request is answered, not even SIGKILL ends the process. The mount therefore polls the callers of long-running
+requests.
+
+A fatal signal, or one that asks the process to terminate, interrupts the wait immediately. Any other caught signal does
+so after ROUTINE_S. Git reports progress with SIGALRM and language runtimes suspend threads with signals, all with
+SA_RESTART, which /proc does not show; a short operation must not fail because of them.
+"""
+
+import re
+from collections.abc import Iterable
+from signal import Signals
+from typing import Final
+
+from dwd.host.procfs import read_process_file
+
+ROUTINE_S: Final = 5.0  # longer than most failovers; after this, any caught signal interrupts a wait
+
+
+def _mask(signals: Iterable[Signals]) -> int:
+    return sum(1 << (number - 1) for number in signals)
+
+
+_STOPPING: Final = _mask((Signals.SIGHUP, Signals.SIGINT, Signals.SIGQUIT, Signals.SIGKILL, Signals.SIGTERM))
+_NEWS: Final = _mask((Signals.SIGCHLD, Signals.SIGURG, Signals.SIGWINCH, Signals.SIGCONT))  # never interrupt a call
+_HALTING: Final = _mask((Signals.SIGSTOP, Signals.SIGTSTP, Signals.SIGTTIN, Signals.SIGTTOU))  # unless caught
+_MASKS: Final = re.compile(r"^(SigPnd|ShdPnd|SigBlk|SigIgn|SigCgt):\s+([0-9a-f]+)$", re.MULTILINE)
+_EXITING: Final = 0x4  # PF_EXITING, of the flags in `stat`
+_FLAGS_AT: Final = 6  # index after the parenthesized name
+
+
+def has_signal(status: str, waited_s: float) -> bool:
+    """Return whether /proc/PID/status text shows a signal that interrupts a wait of `waited_s` seconds."""
+    masks = {name: int(digits, 16) for name, digits in _MASKS.findall(status)}
+    pending = masks.get("SigPnd", 0) | masks.get("ShdPnd", 0)
+    heeded = pending & ~(masks.get("SigBlk", 0) | masks.get("SigIgn", 0) | _NEWS)
+    caught = heeded & masks.get("SigCgt", 0)
+    deadly = heeded & ~caught & ~_HALTING
+    return bool(deadly or caught & _STOPPING or (caught and waited_s >= ROUTINE_S))
+
+
+def is_exiting(stat: str) -> bool:
+    """Return whether /proc/PID/stat text shows that the process is exiting and closing its files."""
+    fields = stat.rpartition(")")[2].split()
+    return len(fields) > _FLAGS_AT and bool(int(fields[_FLAGS_AT]) & _EXITING)
+
+
+def gives_up(pid: int, waited_s: float) -> bool:
+    """Return whether a waiting process or thread has an interrupting signal or is exiting; False if unknown."""
+    try:
+        return has_signal(read_process_file(pid, "status"), waited_s) or is_exiting(read_process_file(pid, "stat"))
+    except OSError:
+        return False

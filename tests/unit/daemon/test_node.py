@@ -1,0 +1,46 @@
+"""A node as it is opened from its data folder."""
+
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from dwd.cli import init_join
+from dwd.consensus.replicas import NOBODY
+from dwd.daemon.config import ServeOptions, with_config
+from dwd.daemon.node import open_node
+from dwd.model.errors import Refusal
+from dwd.model.ids import LogIndex
+from dwd.raft.node import RaftNode
+from dwd.statemachine.schema.outcomes import Done
+from dwd.wire.admin.cluster import InitRequest
+
+
+async def test_a_replica_that_differed_does_not_start_again(tmp_path: Path) -> None:
+    """Else systemd, or its own mount, has it serve and vote on the same state; only the operator lets it."""
+    options, end = ServeOptions(tmp_path / "data", bricks=1), LogIndex(NOBODY.hash_entries)
+    async with open_node(options) as node:
+        for index in range(1, end + 1):
+            node.consensus.hashes.applied(LogIndex(index), b"command", Done())
+        node.consensus.hashes.judged(end, b"what most others made of it", ())
+    with pytest.raises(Refusal, match=r"entries 1 to 4096 of the log came to .* join it anew") as refused:
+        async with open_node(options):
+            pass
+    assert refused.value.code == "replica-diverged"
+    (options.data / "diverged").unlink()
+    async with open_node(options):
+        pass
+
+
+@pytest.mark.parametrize(("lead_in", "patience"), [("eu", 0), ("eu/b", 1)])
+async def test_who_stands_elsewhere_lets_others_stand_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lead_in: str, patience: int
+) -> None:
+    """By its labels, from its first start on."""
+    made = Mock(wraps=RaftNode)
+    monkeypatch.setattr("dwd.daemon.node.RaftNode", made)
+    (tmp_path / "dwd.toml").write_text(f'bricks = 1\nlead_in = "{lead_in}"\n')
+    options = with_config(ServeOptions(tmp_path))
+    init_join.init(options, InitRequest(name="a", listen="127.0.0.1:7420", region="eu", zone="a"))
+    async with open_node(options):
+        assert made.call_args.args[0].patience == patience

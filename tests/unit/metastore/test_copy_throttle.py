@@ -1,0 +1,68 @@
+"""Copies of a real store at a bounded rate: whole, and ended when nobody wants them."""
+
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dwd.metastore.copy_throttle import SYNC_BYTES, CopyPace
+from dwd.metastore.sqlite_snapshot import copy_state
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.model.errors import CorruptStore
+from dwd.model.ids import LogIndex, VolumeId
+from dwd.model.units import MIB
+
+VOLUME = VolumeId(b"v" * 16)
+ROWS, ROW_BYTES = 1000, 16_000
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Path]:
+    """Of some 16 MiB."""
+    path = tmp_path / "db"
+    SqliteStore.create(path, VOLUME)
+    opened = SqliteStore.open(path, VOLUME)
+    for row in range(ROWS):
+        opened.put(b"key %06d" % row, os.urandom(ROW_BYTES))
+    opened.mark_applied(LogIndex(7))
+    opened.begin_flush()
+    opened.write_flush()
+    opened.end_flush()
+    yield path
+    opened.close()
+
+
+def test_a_copy_takes_as_long_as_its_bytes_are_given(
+    store: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is whole, and what is written is synced as it goes."""
+    target, synced = tmp_path / "copy", []
+    sync = CopyPace._sync
+
+    def note(pace: CopyPace) -> None:
+        synced.append(target.stat().st_size)
+        sync(pace)
+
+    monkeypatch.setattr(CopyPace, "_sync", note)
+    before = time.monotonic()
+    assert copy_state(store, target, CopyPace(target, lambda: False, 32 * MIB)) == 7
+    assert time.monotonic() - before > (ROWS * ROW_BYTES - SYNC_BYTES) / (32 * MIB)
+    assert len(synced) >= ROWS * ROW_BYTES // (2 * SYNC_BYTES)
+    with sqlite3.connect(target) as copy:
+        assert copy.execute("SELECT count(*) FROM kv").fetchone()[0] >= ROWS
+
+
+def test_a_copy_that_nobody_wants_ends(store: Path, tmp_path: Path) -> None:
+    """At once, and not when it would have been done."""
+    target, over = tmp_path / "copy", threading.Event()
+    timer = threading.Timer(0.2, over.set)
+    timer.start()
+    before = time.monotonic()
+    with pytest.raises(CorruptStore, match="interrupted"):
+        copy_state(store, target, CopyPace(target, over.is_set, 2 * MIB))
+    timer.join()
+    assert time.monotonic() - before < ROWS * ROW_BYTES / (2 * MIB) / 2

@@ -1,0 +1,104 @@
+"""The cluster's own certificates, and what openssl says of them."""
+
+import base64
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric.rsa import generate_private_key
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from dwd.model.errors import BadRequest, CorruptIdentity, NotTrusted
+from dwd.model.ids import NodeId, VolumeId
+from dwd.security.pki import certificates
+
+VOLUME = VolumeId(b"v" * 16)
+DAY_NS = 86_400 * 1_000_000_000
+NOW = 1_800_000_000 * 1_000_000_000
+
+
+def test_a_certificate_names_volume_and_node() -> None:
+    """What is read from it is what was issued."""
+    authority = certificates.make_authority(VOLUME, NOW)
+    made = certificates.issue(authority, certificates.make_request(certificates.make_key()), VOLUME, NodeId(12), NOW)
+    found = certificates.certified_pem(made)
+    assert (found.volume, found.node, found.ends_ns) == (VOLUME, 12, NOW + 90 * DAY_NS)
+
+
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
+def test_openssl_accepts_what_we_issue(tmp_path: Path) -> None:
+    """For both ends of TLS, strictly; and not for another cluster."""
+    authority, other = (certificates.make_authority(VOLUME, NOW) for _ in range(2))
+    made = certificates.issue(authority, certificates.make_request(certificates.make_key()), VOLUME, NodeId(2), NOW)
+    for name, content in (("ca", authority.certificate), ("other", other.certificate), ("node", made)):
+        (tmp_path / name).write_bytes(content)
+
+    def verify(ca: str, *options: str) -> bool:
+        command = ["openssl", "verify", "-x509_strict", "-attime", str(NOW // 10**9), "-CAfile", ca, *options, "node"]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).returncode == 0
+
+    assert verify("ca", "-purpose", "sslserver")
+    assert verify("ca", "-purpose", "sslclient")
+    assert not verify("other")
+    assert certificates.fingerprint(authority.certificate) != certificates.fingerprint(other.certificate)
+
+
+def test_it_is_renewed_when_a_third_is_left() -> None:
+    """Not a day before, and on any later day."""
+    authority = certificates.make_authority(VOLUME, NOW)
+    made = certificates.issue(authority, certificates.make_request(certificates.make_key()), VOLUME, NodeId(2), NOW)
+    due = [certificates.renewal_due(made, NOW + day * DAY_NS) for day in (0, 59, 60, 61, 89, 400)]
+    assert due == [False, False, True, True, True, True]
+
+
+def test_a_key_is_known_by_its_requests() -> None:
+    """Two requests for one key are of the same; for two keys they are not."""
+    one, two = certificates.make_key(), certificates.make_key()
+    assert certificates.key_of(certificates.make_request(one)) == certificates.key_of(certificates.make_request(one))
+    assert certificates.key_of(certificates.make_request(one)) != certificates.key_of(certificates.make_request(two))
+
+
+def test_what_is_no_request_is_refused() -> None:
+    """Garbage, a cut or forged request, one for an RSA key: nothing is issued for it."""
+    authority = certificates.make_authority(VOLUME, NOW)
+    sound = certificates.make_request(certificates.make_key())
+    lines = sound.splitlines()
+    forged = b"\n".join([*lines[:2], lines[2][:10] + b"AAAA" + lines[2][14:], *lines[3:]])
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    rsa = builder.sign(generate_private_key(65537, 2048), hashes.SHA256()).public_bytes(Encoding.PEM)
+    for csr in (b"", b"nonsense", sound[:100], forged, rsa, authority.certificate):
+        with pytest.raises(BadRequest, match="not a request for a certificate"):
+            certificates.issue(authority, csr, VOLUME, NodeId(2), NOW)
+        with pytest.raises(BadRequest):
+            certificates.key_of(csr)
+
+
+def test_a_request_of_a_version_that_does_not_exist_is_refused() -> None:
+    """The library has an error of its own for it, which once ended the daemon that a stranger had sent this to."""
+    der = bytearray(
+        x509.load_pem_x509_csr(certificates.make_request(certificates.make_key())).public_bytes(Encoding.DER)
+    )
+    der[der.index(b"\x02\x01\x00") + 2] = 2
+    encoded = base64.encodebytes(bytes(der)).decode()
+    csr = f"-----BEGIN CERTIFICATE REQUEST-----\n{encoded}-----END CERTIFICATE REQUEST-----\n".encode()
+    with pytest.raises(BadRequest, match="not a valid CSR version"):
+        certificates.key_of(csr)
+
+
+def test_what_is_no_nodes_certificate_is_not_trusted() -> None:
+    """The authority's own is none, though it is of the cluster; what cannot be read says so."""
+    authority = certificates.make_authority(VOLUME, NOW)
+    with pytest.raises(NotTrusted, match="is no node's"):
+        certificates.certified_pem(authority.certificate)
+    with pytest.raises(NotTrusted):
+        certificates.certified(b"nonsense")
+    with pytest.raises(CorruptIdentity):
+        certificates.fingerprint(b"nonsense")
+
+
+def test_a_key_is_never_shown() -> None:
+    """Not in a traceback or a log, if the value is."""
+    assert "PRIVATE" not in repr(certificates.make_authority(VOLUME, NOW))

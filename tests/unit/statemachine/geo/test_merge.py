@@ -1,0 +1,334 @@
+"""Active-active realms, case by case: what histories hardly ever come to, and what they cannot tell."""
+
+import errno
+from collections.abc import Iterator
+
+import pytest
+
+from dwd.geo.core.resync_source import begin
+from dwd.geo.core.resync_target import opening
+from dwd.model.ids import ROOT, InodeNumber, LogIndex
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
+from dwd.statemachine.geo import change_effects, merge, outbox, resolution, stable_cut
+from dwd.statemachine.geo.conflict_names import conflict_names
+from dwd.statemachine.geo.realms import next_realm
+from dwd.statemachine.schema import merge_rows, region_rows
+from dwd.statemachine.schema.commands import (
+    FileData,
+    MakeNode,
+    Rename,
+    Replicate,
+    SetAttributes,
+    SetXattr,
+    Shipped,
+    StoreData,
+    Unlink,
+)
+from dwd.statemachine.schema.outcomes import Refused
+from dwd.statemachine.schema.region_commands import Acked, Confirm, PutRealm, SettleConflict
+from tests.unit.statemachine.geo.merging_sites import (
+    DIRECTORY,
+    FILE,
+    Site,
+    copy_rows,
+    exchange,
+    make,
+    quieten,
+    sites,
+    stored,
+    sync,
+    write,
+)
+
+NOON = 1_797_606_240 * 1_000_000_000  # 2026-12-18 15.04
+EU, US = b"f (conflict, eu, 2026-12-18 15.04)", b"f (conflict, us, 2026-12-18 15.04)"
+
+
+@pytest.fixture
+def both() -> list[Site]:
+    """Two regions that show /f, an empty file with the number 2."""
+    return joined()
+
+
+def joined() -> list[Site]:
+    """The same, for a test that breaks them."""
+    made = sites(2)
+    make(made[0], b"f", NOON)
+    exchange(made, NOON)
+    return made
+
+
+def names(site: Site) -> dict[bytes, bytes]:
+    """What is in the root, and in it."""
+    return {path[1:]: content for path, content in site.contents().items() if path != b"/"}
+
+
+FIRST = InodeNumber(2)
+
+
+def test_two_contents_are_never_mixed(both: list[Site]) -> None:
+    """Each region writes two pieces, in turn: who wrote last has the name, the other stands beside, each whole."""
+    eu, us = both
+    for now, site, piece in ((1, eu, b"e1"), (2, us, b"u1"), (3, eu, b"e2"), (4, us, b"u2")):
+        site.do(write(FIRST, 0 if piece[1:] == b"1" else 2, piece), NOON + now)
+    exchange(both, NOON + 5)
+    for site in both:
+        assert names(site) == {b"f": b"u1u2", EU: b"e1e2"}
+        site.check()
+
+
+def test_a_change_that_may_be_taken_back_keeps_what_it_had_not_seen() -> None:
+    """The third region has seen the first write, not the second, and then sends something that goes between them."""
+    eu, us, asia = three = sites(3)
+    make(eu, b"f", NOON)
+    quieten(three, NOON + 1)
+    eu.do(write(FIRST, 0, b"eu"), NOON + 10)
+    us.do(write(FIRST, 0, b"us"), NOON + 50)
+    asia.fetch(eu, NOON + 20)
+    asia.do(Confirm(), NOON + 20)
+    us.fetch(eu, NOON + 51)
+    us.do(Confirm(), NOON + 51)
+    for other in (us, asia):
+        eu.fetch(other, NOON + 52)
+    asia.do(SetAttributes(FIRST, mode=0o600), NOON + 30)
+    exchange(three, NOON + 60)
+    for site in three:
+        assert names(site) == {b"f": b"us", EU: b"eu"}
+
+
+@pytest.mark.parametrize(
+    ("where", "name", "bug"),
+    [
+        (resolution.Turn, "_take_back", lambda *_: None),  # the second content is laid over the first
+        (resolution.Turn, "_discard", lambda *_: None),  # what was kept for a while is kept for ever
+        (merge, "_first_open", lambda *_: []),  # too much is forgotten too early
+    ],
+)
+def test_bugs_that_histories_do_not_find(
+    monkeypatch: pytest.MonkeyPatch, where: object, name: str, bug: object
+) -> None:
+    """Put in by hand, each breaks a case above: regions may agree on what is wrong."""
+    monkeypatch.setattr(where, name, bug)
+    with pytest.raises(AssertionError):
+        _try_both()
+
+
+def _try_both() -> None:
+    test_a_change_that_may_be_taken_back_keeps_what_it_had_not_seen()
+    test_two_contents_are_never_mixed(joined())
+
+
+def test_a_clock_that_is_far_ahead(both: list[Site]) -> None:
+    """Its changes would win for an hour: they wait until our clock is there, and so does what comes behind them."""
+    eu, us = both
+    us.skew = 3600 * 1_000_000_000
+    us.do(Unlink(ROOT, b"f"), NOON)
+    row = next(iter_outbox(us, eu))
+    assert eu.outcome(row, NOON) == Refused(errno.ETIME)
+    assert b"f" in names(eu)
+    assert eu.fetch(us, NOON + us.skew - merge.AHEAD_NS_MAX) == 1
+    assert names(eu) == {}
+
+
+def test_a_stamp_from_next_year_does_not_move_our_clock() -> None:
+    """What a home did is applied with its time; our own changes would bear it for a year, and others refuse them."""
+    eu, us = sites(2, (365 * 86_400 * 1_000_000_000, 0), RealmMode.HOME)
+    make(eu, b"f", NOON)
+    assert us.fetch(eu, NOON) == 1
+    assert us.state.volume.clock == NOON
+
+
+def iter_outbox(origin: Site, to: Site) -> Iterator[Replicate]:
+    """What the other would log of it."""
+    for index, row in outbox.shipped(origin.state, to.cursor(origin), 1, 1 << 20):
+        entry = Shipped(index, row.time, row.operation, row.seen, row.meant)
+        yield Replicate(origin.number, to.cursor(origin), (entry,), index)
+
+
+def test_what_is_not_deliverable_waits() -> None:
+    """A change of a file that has not come yet is not applied, and comes again when the file is there."""
+    eu, us, asia = three = sites(3)
+    number = make(eu, b"f", NOON)
+    us.fetch(eu, NOON)
+    us.do(SetAttributes(number, mode=0o600), NOON)
+    assert asia.fetch(us, NOON) == 0
+    assert asia.fetch(eu, NOON) == 1
+    assert asia.fetch(us, NOON) == 1
+    exchange(three, NOON)
+    assert asia.tree() == eu.tree()
+
+
+def test_the_last_write_wins_where_that_is_wanted(both: list[Site]) -> None:
+    """Nothing is kept beside, and it is counted."""
+    eu, us = both
+    eu.do(SetXattr(ROOT, change_effects.POLICY, change_effects.LAST_WRITE_WINS), NOON)
+    exchange(both, NOON)
+    eu.do(write(FIRST, 0, b"eu"), NOON + 1)
+    us.do(write(FIRST, 0, b"us"), NOON + 2)
+    make(eu, b"new", NOON + 3)
+    make(us, b"new", NOON + 4)
+    exchange(both, NOON + 5)
+    for site in both:
+        assert names(site) == {b"f": b"us", b"new": b""}
+        assert merge_rows.lost_updates(site.state) == 2
+        assert not list(merge_rows.conflicts(site.state, InodeNumber(0), 10))
+
+
+def test_a_conflict_is_settled_everywhere(both: list[Site]) -> None:
+    """Once: whoever comes second is told so."""
+    eu, us = both
+    eu.do(write(FIRST, 0, b"eu"), NOON + 1)
+    us.do(write(FIRST, 0, b"us"), NOON + 2)
+    exchange(both, NOON + 3)
+    ((number, record),) = merge_rows.conflicts(eu.state, InodeNumber(0), 10)
+    assert (record.region, record.loser, record.other) == (2, 1, FIRST)
+    us.do(SettleConflict(number), NOON + 4)
+    exchange(both, NOON + 5)
+    settled = merge_rows.find_conflict(eu.state, number)
+    assert settled is not None
+    assert settled.is_settled
+    assert eu.outcome(SettleConflict(number), NOON + 6) == Refused(errno.ENOENT)
+
+
+def test_a_directory_is_known_by_the_number_that_it_had(both: list[Site]) -> None:
+    """A mount holds the directory that its region made, which is one with another now."""
+    eu, us = both
+    mine, yours = make(eu, b"d", NOON + 1, DIRECTORY), make(us, b"d", NOON + 2, DIRECTORY)
+    exchange(both, NOON + 3)
+    assert us.state.find_inode(yours) is None
+    made = us.do(MakeNode(yours, b"in", us.next_number(), FILE, 0, 0), NOON + 4)
+    assert made.inodes[1].number == mine
+    exchange(both, NOON + 5)
+    assert b"d/in" in names(eu)
+
+
+def realm(mode: RealmMode) -> PutRealm:
+    """The root's."""
+    return PutRealm(ROOT_REALM, ROOT, RegionId(1), 1, mode, GeoLevel.LOCAL)
+
+
+def test_a_realm_that_has_files_becomes_one_that_all_may_change() -> None:
+    """What it had is found when it is needed; and it may have a home again, with what others did before they heard."""
+    eu, us = both = sites(2, mode=RealmMode.HOME)
+    number = make(eu, b"f", NOON)
+    exchange(both, NOON)
+    assert us.outcome(Unlink(ROOT, b"f"), NOON) == Refused(errno.EROFS)
+    eu.do(realm(RealmMode.ACTIVE_ACTIVE), NOON)
+    exchange(both, NOON)
+    eu.do(write(number, 0, b"eu"), NOON + 1)
+    us.do(write(number, 0, b"us"), NOON + 2)
+    exchange(both, NOON + 3)
+    assert names(eu) == names(us) == {b"f": b"us", EU: b"eu"}
+    eu.do(realm(RealmMode.HOME), NOON + 4)
+    eu.do(Rename(ROOT, b"f", ROOT, b"g"), NOON + 5)
+    us.do(write(number, 2, b"more"), NOON + 6)
+    exchange(both, NOON + 7)
+    assert names(eu) == names(us) == {b"g": b"usmore", EU: b"eu"}
+    assert us.outcome(Unlink(ROOT, b"g"), NOON + 8) == Refused(errno.EROFS)
+
+
+def test_a_region_that_comes_late() -> None:
+    """It takes no changes before a whole sync is done, and has what the others did with it, once."""
+    eu, us, asia = three = sites(3, late=1)
+    number = make(eu, b"f", NOON)
+    exchange([eu, us], NOON)
+    eu.do(write(number, 0, b"eu"), NOON + 1)
+    us.do(write(number, 0, b"us"), NOON + 2)
+    assert asia.outcome(MakeNode(ROOT, b"early", asia.next_number(), FILE, 0, 0), NOON) == Refused(errno.EROFS)
+    assert asia.fetch(us, NOON + 3) == 0
+    exchange([eu, us], NOON + 3)
+    copy_rows(asia, eu, NOON + 4)
+    assert asia.tree() == eu.tree()
+    make(asia, b"new", NOON + 5)
+    asia.do(write(number, 0, b"as"), NOON + 6)
+    us.do(write(number, 0, b"US"), NOON + 7)
+    quieten(three, NOON + 8)
+    for site in three:
+        assert names(site) == {b"f": b"US", EU: b"eu", b"f (conflict, asia, 2026-12-18 15.04)": b"as", b"new": b""}
+        site.check()
+
+
+def test_a_region_that_has_fallen_behind(both: list[Site], monkeypatch: pytest.MonkeyPatch) -> None:
+    """What it did is at the home before the home's rows take the place of its own; a change is never dropped."""
+    eu, us = both
+    us.do(write(FIRST, 0, b"us"), NOON + 1)
+    assert stable_cut.lacks_ours(us.state, opening(us.state, eu.number, begin(eu.state)))
+    eu.fetch(us, NOON + 2)
+    us.do(Acked(eu.number, eu.cursor(us)), NOON + 2)
+    make(eu, b"new", NOON + 3)
+    assert not stable_cut.lacks_ours(us.state, opening(us.state, eu.number, begin(eu.state)))
+    sync(us, eu, NOON + 4)
+    assert us.tree() == eu.tree()
+    assert us.kept() == 0
+    us.check()
+    monkeypatch.setattr(outbox, "OUTBOX_ROWS_MAX", us.state.volume.outbox_rows)
+    assert us.outcome(Unlink(ROOT, b"f"), NOON + 5) == Refused(errno.ENOSPC)
+
+
+def test_nothing_is_kept_for_a_region_that_was_removed() -> None:
+    """As long as it is only away, all that it has not seen is remembered."""
+    eu, us, asia = sites(3)
+    make(eu, b"f", NOON)
+    quieten([eu, us], NOON)
+    assert eu.kept() == us.kept() == 1
+    for site in (eu, us):
+        region = region_rows.find_region(site.state, asia.number)
+        assert region is not None
+        site.do(site.about(asia.number, RegionStanding.REMOVED), NOON + 1)
+    make(eu, b"g", NOON + 2)
+    quieten([eu, us], NOON + 3)
+    assert eu.kept() == us.kept() == 0
+
+
+def test_bytes_of_two_realms_in_one_command(both: list[Site]) -> None:
+    """A segment has bytes of a file that all may change, and of one that has a home: only the first are taken back."""
+    eu, us = both
+    homely = make(eu, b"home", NOON, DIRECTORY)
+    eu.do(PutRealm(next_realm(eu.state), homely, RegionId(1), 1), NOON)
+    own = make(eu, b"own", NOON, parent=homely)
+    exchange(both, NOON)
+    us.do(write(FIRST, 0, b"us"), NOON + 1)
+    eu.do(StoreData(stored(b"euown"), (FileData(FIRST, ((0, 2, 0),)), FileData(own, ((0, 3, 2),)))), NOON + 2)
+    eu.do(write(own, 0, b"new"), NOON + 3)
+    exchange(both, NOON + 4)
+    for site in both:
+        assert names(site) == {b"f": b"eu", US: b"us", b"home": b"", b"home/own": b"new"}
+        site.check()
+
+
+@pytest.mark.parametrize(
+    ("name", "region", "wanted"),
+    [
+        (b"report.pdf", "eu", b"report (conflict, eu, 2026-12-18 15.04).pdf"),
+        (b"archive.tar.gz", "eu", b"archive.tar (conflict, eu, 2026-12-18 15.04).gz"),
+        (b".profile", "a/b", b".profile (conflict, a-b, 2026-12-18 15.04)"),
+        (b"\xff\xfe", "eu", b"\xff\xfe (conflict, eu, 2026-12-18 15.04)"),
+        (b"v1.2 (old)", "eu", b"v1.2 (old) (conflict, eu, 2026-12-18 15.04)"),
+    ],
+)
+def test_names_of_what_stands_beside(name: bytes, region: str, wanted: bytes) -> None:
+    """The suffix stays at the end; the next is for when the first is taken."""
+    offered = conflict_names(name, region, NOON, is_directory=False)
+    assert next(offered) == wanted
+    assert next(offered) == wanted.replace(b"15.04", b"15.04, 2")
+
+
+@pytest.mark.parametrize("name", [b"n" * 255, "ü".encode() * 127 + b".c", b"\x80" * 255, "漢".encode() * 85])
+def test_names_are_never_too_long(name: bytes) -> None:
+    """No character is cut in two, if there are characters."""
+    made = next(conflict_names(name, "r" * 64, NOON, is_directory=False))
+    assert 240 < len(made) <= 255
+    if name[:1] != b"\x80":
+        made.decode()
+
+
+def test_what_a_region_has_said() -> None:
+    """A word is owed for changes, never for a word."""
+    eu, us = both = sites(2)
+    make(eu, b"f", NOON)
+    exchange(both, NOON)
+    assert [merge.owes_word(site.state) for site in both] == [False, True]
+    us.do(Confirm(), NOON)
+    exchange(both, NOON)
+    assert [merge.owes_word(site.state) for site in both] == [False, False]
+    assert merge_rows.heard(eu.state, us.number).seen == ((1, LogIndex(eu.index - 1)),)
